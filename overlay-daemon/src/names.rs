@@ -13,11 +13,12 @@
 //! to disk.
 //!
 //! # Terms
-//! - A *member* is an address of a container that belongs to a non-default network. It is
-//!   *attached* to the networks of its own interface. *Local* members come from this node's leases.
-//! - Each node publishes a *table* of records, with its names and its members. The records that
-//!   describe members are *essential*. A record is *foreign* if its address is outside the CIDRs of
-//!   its node, and a table is *hidden* while its node is down or silent.
+//! - A *resident* is an address of a container that belongs to a non-default network. It is
+//!   *attached* to the networks of its own interface. *Local* residents come from this node's
+//!   leases.
+//! - Each node publishes a *table* of records, with its names and its residents. The records that
+//!   describe residents are *essential*. A record is *foreign* if its address is outside the CIDRs
+//!   of its node, and a table is *hidden* while its node is down or silent.
 //! - The *directory* holds every node's table. It is *complete* once each peer's table has arrived
 //!   or is overdue; until then, a name that it lacks may still exist.
 //! - The *replica* is the protocol's state machine, which does no I/O. A peer *acknowledges* the
@@ -30,11 +31,11 @@ mod leases;
 mod listing;
 mod manual;
 mod manual_file;
-pub mod members;
 pub mod outputs;
 mod own;
 mod peers;
 mod replication;
+pub mod residents;
 mod routes;
 pub mod scope;
 mod stored;
@@ -56,7 +57,7 @@ use self::own::{OwnNames, OwnReport};
 use self::replication::{RefusedRecords, Replication};
 use self::scope::ScopedName;
 use self::stored::StoredDirectory;
-use self::switched_off::OwnMembers;
+use self::switched_off::OwnResidents;
 use self::transport::ChannelTransport;
 use self::volumes::VolumesFile;
 use crate::core::conditions::Conditions;
@@ -67,7 +68,7 @@ use crate::peers::Channel;
 const ABOUT: About = About::new("names");
 
 produces!(NamesFeature: Directory, Counters, OwnReport, RefusedRecords, own::OwnTable, own::NameCommand);
-produces!(NamesFeature: outputs::LocalMembers, outputs::LocalLookups, outputs::Acknowledged, outputs::Refresh, VolumesFile);
+produces!(NamesFeature: outputs::LocalResidents, outputs::LocalLookups, outputs::Acknowledged, outputs::Refresh, VolumesFile);
 
 /// The entry point. Its output is the [`Directory`], which is loaded from disk before any task
 /// runs.
@@ -78,7 +79,7 @@ impl Feature for NamesFeature {
     fn start(&self, context: &mut Context) -> Result<(), Error> {
         let config = context.config.clone();
         let state = context.state.clone();
-        // Keep replicating after names are disabled, or peers would keep this node's last members
+        // Keep replicating after names are disabled, or peers would keep this node's last residents
         // forever.
         if !config.names && !switched_off::is_known_to_peers(&config) {
             return Ok(());
@@ -89,7 +90,7 @@ impl Feature for NamesFeature {
         if config.names {
             context.spawn_endless(OwnNames::new(&config, &state, leases).run());
         } else {
-            context.spawn_endless(OwnMembers::new(&config, &state, leases).run());
+            context.spawn_endless(OwnResidents::new(&config, &state, leases).run());
         }
         let transport = ChannelTransport::register(&config, &state);
         let replication = Replication::new(&config, &state, stored, transport)?;

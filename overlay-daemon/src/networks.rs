@@ -1,9 +1,9 @@
 //! Isolates container networks from each other. As long as every container in the cluster is only
 //! in the default network, this feature creates no kernel objects.
 //!
-//! `event_loop` gets members and acknowledgements from `names`. Requests from the plugin, the
-//! Docker driver and the CLI reach the loop through `routes`. `compilation` turns the members into
-//! rules. `connections` ends the connections that the rules refuse. `kernel` writes the two
+//! `event_loop` gets residents and acknowledgements from `names`. Requests from the plugin, the
+//! Docker driver and the CLI reach the loop through `routes`. `compilation` turns the residents
+//! into rules. `connections` ends the connections that the rules refuse. `kernel` writes the two
 //! nftables tables:
 //!
 //! - `table`: `inet heddle_networks` filters routed packets by their addresses.
@@ -13,11 +13,11 @@
 //!
 //! # Terms
 //! In addition to the terms of [`crate::names`]:
-//! - A node is *unaware* of a local member until it has acknowledged a table with that member's
-//!   networks. The *ledger* tracks this, and lists the local members in a file for the plugin.
+//! - A node is *unaware* of a local resident until it has acknowledged a table with that resident's
+//!   networks. The *ledger* tracks this, and lists the local residents in a file for the plugin.
 //! - The *peer file* lists the addresses in some networks, for the Docker driver and the plugin.
 //! - A port of the bridge is *closed* if its interface is not in the default network.
-//! - A rule set's *known* addresses are the addresses of all members, on any node.
+//! - A rule set's *known* addresses are the addresses of all residents, on any node.
 
 mod compilation;
 mod connections;

@@ -11,7 +11,7 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use cni::network_members::{self, HOSTS, NetworkMembers};
+use cni::network_residents::{self, HOSTS, NetworkResidents};
 use cni::networks::{DEFAULT, Networks};
 use cni::{Call, Result, daemon, identity};
 use ipam::{LeaseDetails, NameStore};
@@ -49,13 +49,13 @@ pub(crate) fn block_former_network(call: &Call) -> Result<()> {
     };
     let run_dir = socket.with_file_name("");
     // The file exists only while a local container has interfaces in different networks.
-    let file = run_dir.join(network_members::FILE);
+    let file = run_dir.join(network_residents::FILE);
     // Any response shows that the daemon is running.
     if !file.exists() || daemon::post(socket, "/healthz", &Value::Null, PATIENCE).is_ok() {
         return Ok(());
     }
-    let members =
-        network_members::read(&run_dir).map_err(|error| io_error("read", &file, &error))?;
+    let residents =
+        network_residents::read(&run_dir).map_err(|error| io_error("read", &file, &error))?;
     let store = NameStore::new(&ipam::default_directory(&call.conf.name));
     let leases = store
         .read_all()
@@ -75,7 +75,7 @@ pub(crate) fn block_former_network(call: &Call) -> Result<()> {
         return Ok(());
     }
     let remaining: Networks = siblings.flat_map(|lease| lease.networks.iter()).collect();
-    let access = LostAccess::new(&deleted.networks, &remaining, &members, ranges(call));
+    let access = LostAccess::new(&deleted.networks, &remaining, &residents, ranges(call));
     let chain = identity::host_link_name(&call.attachment);
     let block = |nft: &mut netlink::nft::Handle, transaction: &mut Transaction| {
         // The chain already exists if this DEL is a repeat.
@@ -111,11 +111,11 @@ impl LostAccess {
     fn new(
         left: &Networks,
         remaining: &Networks,
-        members: &NetworkMembers,
+        residents: &NetworkResidents,
         cluster_cidrs: Vec<IpNetwork>,
     ) -> Self {
         let addresses = |networks: &Networks| -> BTreeSet<IpAddr> {
-            let lists = networks.names().filter_map(|name| members.get(name));
+            let lists = networks.names().filter_map(|name| residents.get(name));
             lists.flatten().copied().collect()
         };
         let mut kept = addresses(remaining);
@@ -124,9 +124,9 @@ impl LostAccess {
                 .map(|family| base::with_prefix(family.unspecified(), 0))
                 .into()
         } else if left.contains(DEFAULT) && !remaining.contains(DEFAULT) {
-            // `members` doesn't list the default network's members, so block the whole cluster,
+            // `residents` doesn't list the default network's residents, so block the whole cluster,
             // except for the nodes and the remaining networks.
-            kept.extend(members.get(HOSTS).into_iter().flatten());
+            kept.extend(residents.get(HOSTS).into_iter().flatten());
             cluster_cidrs
         } else {
             addresses(left).into_iter().map(IpNetwork::from).collect()
@@ -170,7 +170,7 @@ mod tests {
 
     #[test]
     fn container_loses_only_what_the_former_network_gave_it() {
-        let members: NetworkMembers = serde_json::from_str(
+        let residents: NetworkResidents = serde_json::from_str(
             r#"{"shop": ["10.32.0.2", "10.32.0.4"], "blog": ["10.32.0.3", "10.32.0.4"], "-hosts": ["10.32.0.1"]}"#,
         )
         .unwrap();
@@ -183,7 +183,7 @@ mod tests {
         ] {
             let cluster = vec!["10.32.0.0/12".parse().unwrap()];
             let [left, remaining] = [left, remaining].map(|list| list.parse().unwrap());
-            let access = LostAccess::new(&left, &remaining, &members, cluster);
+            let access = LostAccess::new(&left, &remaining, &residents, cluster);
             let verdict = |address: IpAddr| {
                 let is_lost = access.lost.iter().any(|range| range.contains(address));
                 if is_lost && !access.kept.contains(&address) {

@@ -36,7 +36,7 @@ pub struct Network {
     pub ipam: Ipam,
     /// The endpoints by container id, or by `ep-` and the endpoint id before Join.
     #[serde(default, deserialize_with = "nullable")]
-    pub containers: BTreeMap<String, Member>,
+    pub containers: BTreeMap<String, ConnectedContainer>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -54,7 +54,7 @@ pub struct IpamConfig {
 }
 
 #[derive(Debug, Deserialize)]
-pub struct Member {
+pub struct ConnectedContainer {
     #[serde(rename = "EndpointID")]
     pub endpoint: String,
 }

@@ -1,11 +1,11 @@
 //! Makes a container in several networks connect from its address in the server's network, as it
 //! would with the separate subnets of Docker's bridges.
 //!
-//! The daemon lists the networks' members in a file. A thread watches the file and maintains a
-//! route to each member in the containers.
+//! The daemon lists the networks' residents in a file. A thread watches the file and maintains a
+//! route to each resident in the containers.
 //!
 //! All of a container's addresses are in the node's pod CIDR, so selecting the right interface
-//! takes a host route per member.
+//! takes a host route per resident.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use cni::network_members::{self, NetworkMembers};
+use cni::network_residents::{self, NetworkResidents};
 use cni::networks::{DEFAULT, Networks};
 use inotify::{Inotify, WatchMask};
 use ipnetwork::IpNetwork;
@@ -92,15 +92,15 @@ impl PeerRoutes {
         }
         followed.interfaces = interfaces;
         followed.applied = None;
-        if let Some(members) = self.read_members() {
-            followed.update(&sandbox, &members);
+        if let Some(residents) = self.read_residents() {
+            followed.update(&sandbox, &residents);
         }
     }
 
     /// The thread: updates the routes of all containers whenever the file changes.
     fn follow_file(&self) {
         let mut inotify = Inotify::init()
-            .inspect_err(|error| debug!(%error, "cannot watch the members of networks"))
+            .inspect_err(|error| debug!(%error, "cannot watch the residents of networks"))
             .ok();
         loop {
             // The watch is added again each time, because the directory may have been replaced. It
@@ -124,7 +124,7 @@ impl PeerRoutes {
         inotify
             .watches()
             .add(&self.run_dir, mask)
-            .inspect_err(|error| debug!(%error, "cannot watch the members of networks"))
+            .inspect_err(|error| debug!(%error, "cannot watch the residents of networks"))
             .is_ok()
     }
 
@@ -134,17 +134,17 @@ impl PeerRoutes {
         if containers.is_empty() {
             return;
         }
-        let Some(members) = self.read_members() else {
+        let Some(residents) = self.read_residents() else {
             return;
         };
         for (sandbox, followed) in containers.iter_mut() {
-            followed.update(sandbox, &members);
+            followed.update(sandbox, &residents);
         }
     }
 
-    fn read_members(&self) -> Option<NetworkMembers> {
-        network_members::read(&self.run_dir)
-            .inspect_err(|error| warn!(%error, "cannot read {}", network_members::FILE))
+    fn read_residents(&self) -> Option<NetworkResidents> {
+        network_residents::read(&self.run_dir)
+            .inspect_err(|error| warn!(%error, "cannot read {}", network_residents::FILE))
             .ok()
     }
 }
@@ -163,17 +163,17 @@ fn wait_for_change(inotify: &mut Inotify) {
         };
         // An event without a name means that events were lost or the directory is gone.
         let mut names = events.map(|event| event.name);
-        if names.any(|name| name.is_none_or(|name| name == network_members::FILE)) {
+        if names.any(|name| name.is_none_or(|name| name == network_residents::FILE)) {
             return;
         }
     }
 }
 
 impl FollowedContainer {
-    /// Sets the routes to `members` in the container, unless it has them. After a failure, the next
-    /// call tries again.
-    fn update(&mut self, sandbox: &Path, members: &NetworkMembers) {
-        let routes = routes(&self.interfaces, members);
+    /// Sets the routes to `residents` in the container, unless it has them. After a failure, the
+    /// next call tries again.
+    fn update(&mut self, sandbox: &Path, residents: &NetworkResidents) {
+        let routes = routes(&self.interfaces, residents);
         let mut hasher = DefaultHasher::new();
         routes.hash(&mut hasher);
         let hash = hasher.finish();
@@ -197,10 +197,10 @@ impl FollowedContainer {
     }
 }
 
-/// Computes a container's routes to the members of its networks. The main table uses the first
-/// interface, so members of that interface's network only need routes if an additional interface in
-/// the default network would otherwise capture their traffic.
-fn routes(interfaces: &[RoutedInterface], members: &NetworkMembers) -> multihoming::PeerRoutes {
+/// Computes a container's routes to the residents of its networks. The main table uses the first
+/// interface, so residents of that interface's network only need routes if an additional interface
+/// in the default network would otherwise capture their traffic.
+fn routes(interfaces: &[RoutedInterface], residents: &NetworkResidents) -> multihoming::PeerRoutes {
     let mut routes = multihoming::PeerRoutes::new();
     let default = interfaces
         .iter()
@@ -225,7 +225,7 @@ fn routes(interfaces: &[RoutedInterface], members: &NetworkMembers) -> multihomi
     for interface in interfaces {
         if interface.is_additional || default.is_some() {
             let networks = interface.networks.names();
-            for address in networks.filter_map(|name| members.get(name)).flatten() {
+            for address in networks.filter_map(|name| residents.get(name)).flatten() {
                 interface.add_route((*address).into(), &mut routes);
             }
         }
@@ -277,8 +277,9 @@ mod tests {
             cluster_cidrs: vec!["10.32.0.0/16".parse().unwrap()],
         };
         let interfaces: Vec<_> = networks.iter().enumerate().map(interface).collect();
-        let members = r#"{"back": ["10.32.0.9", "10.32.1.9", "fd32::9"], "front": ["10.32.1.8"]}"#;
-        let routes = routes(&interfaces, &serde_json::from_str(members).unwrap());
+        let residents =
+            r#"{"back": ["10.32.0.9", "10.32.1.9", "fd32::9"], "front": ["10.32.1.8"]}"#;
+        let routes = routes(&interfaces, &serde_json::from_str(residents).unwrap());
         let describe = |(to, route): (&IpNetwork, &PeerRoute)| {
             let via = if route.gateway.is_some() {
                 "routed"
@@ -291,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn members_of_additional_networks_get_routes() {
+    fn residents_of_additional_networks_get_routes() {
         assert_eq!(
             described(&["front", "back"]),
             [

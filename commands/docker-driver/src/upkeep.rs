@@ -175,14 +175,14 @@ impl Upkeep {
         for id in self.driver.network_ids() {
             networks.extend(network::inspect(&self.api, &id).await?);
         }
-        let members = || networks.iter().flat_map(|network| &network.containers);
-        let known = members()
-            .map(|(_, member)| member.endpoint.clone())
+        let connected = || networks.iter().flat_map(|network| &network.containers);
+        let known = connected()
+            .map(|(_, container)| container.endpoint.clone())
             .collect();
         // Defer any error from `collect`, so that the containers still get inspected.
         let collected = self.driver.call(move |driver| driver.collect(&known)).await;
 
-        let containers: BTreeSet<&String> = members().map(|(id, _)| id).collect();
+        let containers: BTreeSet<&String> = connected().map(|(id, _)| id).collect();
         self.forget_readings(|id| !containers.contains(id));
         // An id with `ep-` stands for an endpoint that has no container yet.
         for id in containers.iter().filter(|id| !id.starts_with("ep-")) {

@@ -63,7 +63,7 @@ pub mod identity;
 pub mod in_place;
 mod names;
 pub mod netavark;
-pub mod network_members;
+pub mod network_residents;
 pub mod networks;
 pub mod resolv_conf;
 mod result;

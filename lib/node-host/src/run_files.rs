@@ -31,7 +31,7 @@ pub fn is_listed(name: &str) -> bool {
         ADMITTED_PODS,
         STUBS,
         cni::admission::FILE,
-        cni::network_members::FILE,
+        cni::network_residents::FILE,
         volumes::FILE,
         ChosenServers::FILE,
     ]

@@ -2,11 +2,11 @@
 //! ClusterNetworkPolicies for the [`Compiler`].
 //!
 //! An address only becomes a pod if its container is in a non-default network. Such an address is
-//! called a *member*. All other addresses in the cluster CIDRs are in the default network, even
+//! called a *resident*. All other addresses in the cluster CIDRs are in the default network, even
 //! those that no daemon has seen.
 //!
 //! Remote pods that are outside the default network share one chain, which blocks connections to
-//! them from local non-members. Both nodes therefore check each connection, and the number of
+//! them from local non-residents. Both nodes therefore check each connection, and the number of
 //! chains depends only on the local containers.
 //!
 //! The *topology* holds the cluster's address ranges and its nodes' addresses.
@@ -21,7 +21,7 @@ use std::sync::Arc;
 use base::{PortList, Protocol};
 
 pub use self::objects::{
-    INTERNAL_NETWORK, Member, NO_COMMON_NETWORK, PORT_NOT_ALLOWED, Topology, UNACKNOWLEDGED,
+    INTERNAL_NETWORK, NO_COMMON_NETWORK, PORT_NOT_ALLOWED, Resident, Topology, UNACKNOWLEDGED,
     is_network_rule,
 };
 use crate::changes::Changes;
@@ -36,9 +36,9 @@ use crate::rules::RuleSet;
 #[derive(Debug, Default)]
 pub struct Isolation {
     compiler: Compiler,
-    /// The members on this node.
-    local: BTreeMap<IpAddr, Member>,
-    /// Whether the local members or the topology changed since the policies were derived.
+    /// The residents on this node.
+    local: BTreeMap<IpAddr, Resident>,
+    /// Whether the local residents or the topology changed since the policies were derived.
     is_outdated: bool,
     /// Keyed by the policy name that appears in their rules.
     policies: BTreeMap<Arc<str>, ClusterNetworkPolicy>,
@@ -46,20 +46,20 @@ pub struct Isolation {
 }
 
 impl Isolation {
-    /// Adds, replaces or removes the member at `address`, which doubles as its pod's UID. The
-    /// policies depend only on the local members, and are rederived by the next `take_changes`.
-    pub fn set_member(&mut self, address: IpAddr, member: Option<Member>) {
-        match &member {
-            Some(member) => self.compiler.set_pod(objects::pod(address, member)),
+    /// Adds, replaces or removes the resident at `address`, which doubles as its pod's UID. The
+    /// policies depend only on the local residents, and are rederived by the next `take_changes`.
+    pub fn set_resident(&mut self, address: IpAddr, resident: Option<Resident>) {
+        match &resident {
+            Some(resident) => self.compiler.set_pod(objects::pod(address, resident)),
             None => self.compiler.remove_pod(&address.to_string()),
         }
-        let local = member.filter(|member| member.is_local);
+        let local = resident.filter(|resident| resident.is_local);
         let previous = self.local.remove(&address);
         if previous != local {
             self.is_outdated = true;
         }
-        if let Some(member) = local {
-            self.local.insert(address, member);
+        if let Some(resident) = local {
+            self.local.insert(address, resident);
         }
     }
 
@@ -83,8 +83,8 @@ impl Isolation {
         self.compiler.take_changes()
     }
 
-    /// Derives the policies from the topology and the local members, and passes the changed ones to
-    /// the compiler.
+    /// Derives the policies from the topology and the local residents, and passes the changed ones
+    /// to the compiler.
     fn update_policies(&mut self) {
         let mut obsolete = mem::take(&mut self.policies);
         for policy in objects::policies(&self.topology, self.local.values()) {
@@ -106,7 +106,7 @@ impl Isolation {
     }
 
     /// The allowed ports, by network. Only includes networks that restrict their ports and have a
-    /// local member.
+    /// local resident.
     pub fn port_lists(&self) -> BTreeMap<String, PortList> {
         objects::port_lists(self.local.values())
     }

@@ -32,7 +32,7 @@ use super::node_names::NodeNames;
 use super::zone::{Lookup, Zone, look_up_in_hosts};
 use crate::core::State;
 use crate::membership::source::OwnNode;
-use crate::names::outputs::{LocalLookups, LocalMembers};
+use crate::names::outputs::{LocalLookups, LocalResidents};
 use crate::names::scope::Viewer;
 
 /// How long a query for an unknown name waits for the other nodes' names to arrive after the daemon
@@ -45,7 +45,7 @@ pub struct Resolver {
     zone: Zone,
     /// Each cluster CIDR, with the prefix length of the pod CIDRs in it.
     node_prefixes: Vec<(IpNetwork, u8)>,
-    local_members: watch::Receiver<LocalMembers>,
+    local_residents: watch::Receiver<LocalResidents>,
     local_lookups: watch::Receiver<LocalLookups>,
     /// The path of the daemon's socket. The `networks` feature lists the addresses that have rules
     /// in a file next to it.
@@ -96,7 +96,7 @@ impl Resolver {
                 },
             },
             node_prefixes: config.cluster_cidrs.iter().copied().zip(prefixes).collect(),
-            local_members: state.watch(),
+            local_residents: state.watch(),
             local_lookups: state.watch(),
             socket: config.run_dir.join(SOCKET),
             servers: Mutex::new(FollowedFile::new("/etc/resolv.conf", parse_servers)),
@@ -179,12 +179,12 @@ impl Resolver {
                 namespace,
             })
         };
-        // Check the leases first: the directory has no local members until this node knows its
+        // Check the leases first: the directory has no local residents until this node knows its
         // CIDRs.
-        let are_leases_readable = match &self.local_members.borrow().0 {
-            Some(members) => {
-                if let Some(local) = members.get(&client) {
-                    return container(local.member.networks.clone());
+        let are_leases_readable = match &self.local_residents.borrow().0 {
+            Some(residents) => {
+                if let Some(local) = residents.get(&client) {
+                    return container(local.resident.networks.clone());
                 }
                 true
             }

@@ -1,4 +1,4 @@
-//! All nodes' names and network members, for lookups from any thread.
+//! All nodes' names and network residents, for lookups from any thread.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -11,7 +11,7 @@ use names::{ESSENTIAL, Index, NodeTable, Record, Table};
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
-use super::members::{self, Member, Members};
+use super::residents::{self, Resident, Residents};
 
 /// The output of the feature: `state.shared::<Directory>()`. Clones share the content.
 #[derive(Clone, Debug, Default)]
@@ -24,50 +24,50 @@ pub struct Content {
     /// Whether a name missing from `index` is known not to exist. Set once each peer's first table
     /// has arrived or is overdue.
     pub is_complete: bool,
-    /// The members of each node that has any. Unlike its names, they stay valid while the node is
+    /// The residents of each node that has any. Unlike its names, they stay valid while the node is
     /// down.
-    members: BTreeMap<String, Arc<Members>>,
-    member_changes: watch::Sender<()>,
+    residents: BTreeMap<String, Arc<Residents>>,
+    resident_changes: watch::Sender<()>,
 }
 
 impl Content {
     /// Adds or replaces the entry of a node.
     pub fn insert(&mut self, node: &str, entry: NodeTable) {
         let none = NodeTable::default();
-        let changed = changed_members(self.index.get(node).unwrap_or(&none), &entry);
+        let changed = changed_residents(self.index.get(node).unwrap_or(&none), &entry);
         // A node may only publish addresses in its own CIDRs.
         let is_wanted = |it: &Record| changed.contains(&it.address) && entry.owns(it.address);
         if !changed.is_empty() {
-            let members = members::decode(entry.table.essential_records().filter(is_wanted));
-            self.replace_members(node, &changed, members);
+            let residents = residents::decode(entry.table.essential_records().filter(is_wanted));
+            self.replace_residents(node, &changed, residents);
         }
         self.index.insert(node, entry);
     }
 
     pub fn remove(&mut self, node: &str) {
-        if self.members.remove(node).is_some() {
-            self.member_changes.send_replace(());
+        if self.residents.remove(node).is_some() {
+            self.resident_changes.send_replace(());
         }
         self.index.remove(node);
     }
 
-    /// The members of networks, by node.
-    pub fn members(&self) -> &BTreeMap<String, Arc<Members>> {
-        &self.members
+    /// The residents of networks, by node.
+    pub fn residents(&self) -> &BTreeMap<String, Arc<Residents>> {
+        &self.residents
     }
 
-    /// The member with an address, on any node. `None` for an address that is only in the default
+    /// The resident with an address, on any node. `None` for an address that is only in the default
     /// network.
-    pub fn member(&self, address: IpAddr) -> Option<&Member> {
-        self.members
+    pub fn resident(&self, address: IpAddr) -> Option<&Resident> {
+        self.residents
             .values()
-            .find_map(|members| members.get(&address))
+            .find_map(|residents| residents.get(&address))
     }
 
     /// The networks of the container with an address.
     pub fn networks(&self, address: IpAddr) -> Networks {
-        match self.member(address) {
-            Some(member) => member.networks.clone(),
+        match self.resident(address) {
+            Some(resident) => resident.networks.clone(),
             None => Networks::default(),
         }
     }
@@ -75,7 +75,7 @@ impl Content {
     /// Whether any network that the two addresses share allows a connection to `port`. Returns
     /// `None` if the source is in none of the destination's networks.
     ///
-    /// Members can limit a network to a list of ports. The port is allowed only if it is in all
+    /// Residents can limit a network to a list of ports. The port is allowed only if it is in all
     /// such lists on the source's node and on the destination's node.
     pub fn allows_port(
         &self,
@@ -84,19 +84,21 @@ impl Content {
         port: Option<(Protocol, u16)>,
     ) -> Option<bool> {
         let has_end =
-            |node: &&Arc<Members>| [source, destination].iter().any(|it| node.contains_key(it));
-        let members = self
-            .members
+            |node: &&Arc<Residents>| [source, destination].iter().any(|it| node.contains_key(it));
+        let residents = self
+            .residents
             .values()
             .filter(has_end)
             .flat_map(|it| it.values());
         let allows = |network: &str| {
-            let mut lists = members.clone().filter_map(|it| it.attached.ports(network));
+            let mut lists = residents
+                .clone()
+                .filter_map(|it| it.attached.ports(network));
             lists.all(|list| port.is_some_and(|(protocol, port)| list.contains(protocol, port)))
         };
         let networks = self.networks(source);
         let attached = self
-            .member(destination)
+            .resident(destination)
             .cloned()
             .unwrap_or_default()
             .attached;
@@ -109,46 +111,48 @@ impl Content {
     /// picks an arbitrary address, and its connection would hang if that address didn't accept the
     /// port.
     pub fn prefer_unlimited(&self, mut addresses: Vec<IpAddr>) -> Vec<IpAddr> {
-        let is_limited = |Member { attached, .. }: &Member| {
+        let is_limited = |Resident { attached, .. }: &Resident| {
             attached.names().all(|name| attached.ports(name).is_some())
         };
-        let members = addresses.iter().filter_map(|address| self.member(*address));
-        let unlimited: Vec<&Member> = members.filter(|it| !is_limited(it)).collect();
+        let residents = addresses
+            .iter()
+            .filter_map(|address| self.resident(*address));
+        let unlimited: Vec<&Resident> = residents.filter(|it| !is_limited(it)).collect();
         if !unlimited.is_empty() {
             let has_better =
-                |it: &Member| unlimited.iter().any(|other| other.networks == it.networks);
+                |it: &Resident| unlimited.iter().any(|other| other.networks == it.networks);
             addresses.retain(|it| {
-                self.member(*it)
+                self.resident(*it)
                     .is_none_or(|it| !is_limited(it) || !has_better(it))
             });
         }
         addresses
     }
 
-    /// Reports the changes of [`Self::members`].
-    pub fn watch_members(&self) -> watch::Receiver<()> {
-        self.member_changes.subscribe()
+    /// Reports the changes of [`Self::residents`].
+    pub fn watch_residents(&self) -> watch::Receiver<()> {
+        self.resident_changes.subscribe()
     }
 
-    /// Replaces a node's members at `addresses` with `new`, and notifies the watchers if any member
-    /// has changed.
-    fn replace_members(&mut self, node: &str, addresses: &BTreeSet<IpAddr>, new: Members) {
-        let members = self.members.entry(node.to_owned()).or_default();
-        if addresses.iter().any(|it| members.get(it) != new.get(it)) {
-            let members = Arc::make_mut(members);
-            members.retain(|address, _| !addresses.contains(address));
-            members.extend(new);
-            self.member_changes.send_replace(());
+    /// Replaces a node's residents at `addresses` with `new`, and notifies the watchers if any
+    /// resident has changed.
+    fn replace_residents(&mut self, node: &str, addresses: &BTreeSet<IpAddr>, new: Residents) {
+        let residents = self.residents.entry(node.to_owned()).or_default();
+        if addresses.iter().any(|it| residents.get(it) != new.get(it)) {
+            let residents = Arc::make_mut(residents);
+            residents.retain(|address, _| !addresses.contains(address));
+            residents.extend(new);
+            self.resident_changes.send_replace(());
         }
-        if members.is_empty() {
-            self.members.remove(node);
+        if residents.is_empty() {
+            self.residents.remove(node);
         }
     }
 }
 
-/// Returns the addresses whose members may differ between the old and the new table of a node. Only
-/// the essential records are compared, because they are the ones that describe members.
-fn changed_members(old: &NodeTable, new: &NodeTable) -> BTreeSet<IpAddr> {
+/// Returns the addresses whose residents may differ between the old and the new table of a node.
+/// Only the essential records are compared, because they are the ones that describe residents.
+fn changed_residents(old: &NodeTable, new: &NodeTable) -> BTreeSet<IpAddr> {
     let nothing = Table::default();
     let mut addresses = BTreeSet::new();
     for (one, other) in [(old, new), (new, old)] {
@@ -195,14 +199,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn members_depend_only_on_the_last_entry(
+        fn residents_depend_only_on_the_last_entry(
             entries in prop::collection::vec(
                 (30..=31_u8, prop::collection::vec((0..NAMES.len(), 0..4_u8), 0..8)),
                 1..6,
             ),
         ) {
             let mut content = Content::default();
-            let mut changes = content.watch_members();
+            let mut changes = content.watch_residents();
             for (prefix, records) in entries {
                 let records = records.into_iter().map(|(name, last)| Record {
                     name: NAMES[name],
@@ -214,13 +218,13 @@ mod tests {
                     is_hidden: false,
                     table: Table::new(records).0.into(),
                 };
-                let expected = members::decode(entry.records());
-                let before = content.members().clone();
+                let expected = residents::decode(entry.records());
+                let before = content.residents().clone();
                 changes.mark_unchanged();
                 content.insert("n1", entry);
-                let found = content.members().get("n1").map(|members| &**members);
+                let found = content.residents().get("n1").map(|residents| &**residents);
                 assert_eq!(found, Some(&expected).filter(|it| !it.is_empty()));
-                assert_eq!(changes.has_changed().unwrap(), before != *content.members());
+                assert_eq!(changes.has_changed().unwrap(), before != *content.residents());
             }
         }
     }

@@ -23,8 +23,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tracing::debug;
 
 use self::directories::{DirectoryEvents, Watch};
-use super::members;
-use super::outputs::LocalMember;
+use super::outputs::LocalResident;
+use super::residents;
 use super::scope::ScopedName;
 
 /// How often to reread all files, to catch changes that inotify misses, such as a new mount.
@@ -49,7 +49,7 @@ type Containers = BTreeSet<String>;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Leases {
     pub names: LeaseNames,
-    pub members: Arc<BTreeMap<IpAddr, Arc<LocalMember>>>,
+    pub residents: Arc<BTreeMap<IpAddr, Arc<LocalResident>>>,
     pub owners: LeaseOwners,
     /// The DNS settings of each container that doesn't use the defaults, by address.
     pub lookups: BTreeMap<IpAddr, Lookups>,
@@ -63,8 +63,8 @@ impl From<&StoredDetails> for Leases {
         let names = stored
             .iter()
             .map(|(address, details)| (*address, listed_names(details)));
-        let mut members = members::of_leases(stored);
-        let mut local_members = BTreeMap::new();
+        let mut residents = residents::of_leases(stored);
+        let mut local_residents = BTreeMap::new();
         let mut owners = LeaseOwners::new();
         let mut lookups = BTreeMap::new();
         for (address, details) in stored {
@@ -72,14 +72,14 @@ impl From<&StoredDetails> for Leases {
             if details.lookups != Lookups::default() {
                 lookups.insert(*address, details.lookups.clone());
             }
-            if let Some(member) = members.remove(address) {
+            if let Some(resident) = residents.remove(address) {
                 let port = identity::host_link_name(&details.owner.0);
-                local_members.insert(*address, Arc::new(LocalMember { member, port }));
+                local_residents.insert(*address, Arc::new(LocalResident { resident, port }));
             }
         }
         Self {
             names: names.collect(),
-            members: Arc::new(local_members),
+            residents: Arc::new(local_residents),
             owners,
             lookups,
             ignored_names: stored
@@ -94,7 +94,7 @@ impl From<&StoredDetails> for Leases {
 
 impl Leases {
     /// Updates `self` from `stored`, recomputing only the entries of the `changed` containers. The
-    /// other members keep their `Arc`, so that comparing them later is cheap too.
+    /// other residents keep their `Arc`, so that comparing them later is cheap too.
     fn update(&mut self, stored: &StoredDetails, changed: &Containers) {
         let is_changed = |details: &LeaseDetails| changed.contains(&details.container);
         let is_kept = |address: &IpAddr| stored.get(address).is_some_and(|it| !is_changed(it));
@@ -104,8 +104,8 @@ impl Leases {
         replace_some(&mut self.owners, is_kept, new.owners);
         replace_some(&mut self.lookups, is_kept, new.lookups);
         replace_some(&mut self.ignored_names, is_kept, new.ignored_names);
-        let members = Arc::unwrap_or_clone(new.members);
-        replace_some(Arc::make_mut(&mut self.members), is_kept, members);
+        let residents = Arc::unwrap_or_clone(new.residents);
+        replace_some(Arc::make_mut(&mut self.residents), is_kept, residents);
     }
 }
 
@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_update_equals_a_new_reading_and_keeps_other_members() {
+    async fn an_update_equals_a_new_reading_and_keeps_other_residents() {
         let root = TempDir::new().unwrap();
         let watch = LeaseWatch::new(root.path().join("heddle"));
         let ip = |last| IpAddr::from([10, 32, 0, last]);
@@ -388,7 +388,7 @@ mod tests {
         for (last, new) in [
             (9, Some(lease("other", "shop"))),
             (2, Some(lease("a", "heddle"))),
-            // The container's first address becomes a member, and then stops being one.
+            // The container's first address becomes a resident, and then stops being one.
             (3, Some(lease("a", "back:internal"))),
             (3, Some(lease("b", "pg:5432"))),
             (2, None),
@@ -399,10 +399,10 @@ mod tests {
                 format!("{leases:?}"),
                 format!("{:?}", Leases::from(&stored))
             );
-            let member = &leases.members[&ip(9)];
+            let resident = &leases.residents[&ip(9)];
             assert!(Arc::ptr_eq(
-                member,
-                bystander.get_or_insert_with(|| member.clone())
+                resident,
+                bystander.get_or_insert_with(|| resident.clone())
             ));
         }
     }

@@ -8,17 +8,17 @@ use ipam::Lookups;
 use names::Table;
 use tokio::sync::oneshot;
 
-use super::members::Member;
+use super::residents::Resident;
 
-/// This node's members according to its leases, including any that don't fit in its table. `None`
+/// This node's residents according to its leases, including any that don't fit in its table. `None`
 /// while the leases cannot be read.
 #[derive(Debug, Default, PartialEq)]
-pub struct LocalMembers(pub Option<Arc<BTreeMap<IpAddr, Arc<LocalMember>>>>);
+pub struct LocalResidents(pub Option<Arc<BTreeMap<IpAddr, Arc<LocalResident>>>>);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LocalMember {
-    pub member: Member,
-    /// The name of the member's port on the bridge: the host end of its veth pair.
+pub struct LocalResident {
+    pub resident: Resident,
+    /// The name of the resident's port on the bridge: the host end of its veth pair.
     pub port: String,
 }
 

@@ -1,7 +1,7 @@
 //! Builds this node's table from its containers' names and the operator's changes.
 //!
 //! The loop reads the leases and the file with the operator's changes, and publishes the result:
-//! the table in the directory and for the replication, the local members for the networks, and a
+//! the table in the directory and for the replication, the local residents for the networks, and a
 //! report for the operator.
 
 use std::borrow::Cow;
@@ -28,8 +28,8 @@ use super::leases::{LeaseWatch, Leases};
 use super::listing::listed_name;
 use super::manual::ManualNames;
 use super::manual_file::ManualFile;
-use super::members::{self, Member};
-use super::outputs::{LocalLookups, LocalMembers, Refresh};
+use super::outputs::{LocalLookups, LocalResidents, Refresh};
+use super::residents::{self, Resident};
 use super::scope::{self, ScopedName};
 use super::warning;
 use crate::core::{State, publish};
@@ -196,7 +196,7 @@ impl OwnNames {
         self.manual.replace(manual).await
     }
 
-    /// Adds a name for an address of this node, in the networks that [`ScopedName::of_member`]
+    /// Adds a name for an address of this node, in the networks that [`ScopedName::of_resident`]
     /// selects.
     fn add_name(
         &self,
@@ -213,11 +213,11 @@ impl OwnNames {
             return Err(problem.with_remedy("restart the container, or pass the address instead"));
         }
         let owner = owner.filter(|_| selection.ends_with_lease);
-        let member = match self.leases.members.get(&address) {
-            Some(local) => local.member.clone(),
-            None => Member::default(),
+        let resident = match self.leases.residents.get(&address) {
+            Some(local) => local.resident.clone(),
+            None => Resident::default(),
         };
-        for scoped in ScopedName::of_member(name, &member) {
+        for scoped in ScopedName::of_resident(name, &resident) {
             manual.add(&scoped.to_string(), address, owner, &self.leases.names);
         }
         let (_, excess) = self.table(manual.records(&self.leases));
@@ -259,11 +259,11 @@ impl OwnNames {
         only: Option<IpAddr>,
     ) -> bool {
         let mut is_any_removed = false;
-        for (&address, local) in self.leases.members.iter() {
+        for (&address, local) in self.leases.residents.iter() {
             if only.is_some_and(|only| only != address) {
                 continue;
             }
-            for scoped in ScopedName::of_member(name, &local.member) {
+            for scoped in ScopedName::of_resident(name, &local.resident) {
                 let listed = scoped.to_string();
                 let is_removed = manual.remove(&listed, Some(address), &self.leases.names);
                 is_any_removed |= is_removed;
@@ -324,11 +324,11 @@ impl OwnNames {
         let (table, excess) = self.table(owned);
         self.publish_table(Arc::new(table));
 
-        let members = match self.read_error {
-            None => Some(Arc::clone(&self.leases.members)),
+        let residents = match self.read_error {
+            None => Some(Arc::clone(&self.leases.residents)),
             Some(_) => None,
         };
-        publish(&self.state.output(), LocalMembers(members));
+        publish(&self.state.output(), LocalResidents(residents));
         let lookups = LocalLookups(self.leases.lookups.clone());
         publish(&self.state.output(), lookups);
 
@@ -355,26 +355,26 @@ impl OwnNames {
         publish(&self.state.output(), OwnTable(table));
     }
 
-    /// Builds a table from these listed names and the network members. Also returns the number of
+    /// Builds a table from these listed names and the network residents. Also returns the number of
     /// records that did not fit.
     fn table<'a>(&self, listed: impl IntoIterator<Item = Record<'a>>) -> (Table, usize) {
         // A `Record` borrows its name, so collect the owned names first.
         let mut records: Vec<(Cow<str>, IpAddr, Origin)> = Vec::new();
         for record in listed {
-            match self.leases.members.get(&record.address) {
+            match self.leases.residents.get(&record.address) {
                 Some(local) => {
-                    for scoped in ScopedName::of_member(record.name, &local.member) {
+                    for scoped in ScopedName::of_resident(record.name, &local.resident) {
                         records.push((scoped.record_name().into(), record.address, record.origin));
                     }
                 }
                 None => records.push((record.name.into(), record.address, record.origin)),
             }
         }
-        for (&address, local) in self.leases.members.iter() {
+        for (&address, local) in self.leases.residents.iter() {
             if !self.owns(address) {
                 continue;
             }
-            for name in members::encode(&local.member) {
+            for name in residents::encode(&local.resident) {
                 records.push((name.into(), address, Origin::Manual));
             }
         }

@@ -11,7 +11,7 @@ use ipam::DEFAULT_NAMESPACE;
 use itertools::Itertools;
 use names::Index;
 
-use super::members::{self, Member};
+use super::residents::{self, Resident};
 
 /// Record name suffix for names outside the default network.
 const SUFFIX: &str = ".-name";
@@ -38,9 +38,9 @@ pub enum Viewer {
 }
 
 impl<'a> ScopedName<'a> {
-    /// Parses the name of a record. `None` for a record that describes the networks of a member.
+    /// Parses the name of a record. `None` for a record that describes the networks of a resident.
     pub fn parse(record: &'a str) -> Option<Self> {
-        if members::parse(record).is_some() {
+        if residents::parse(record).is_some() {
             return None;
         }
         let scoped = record
@@ -50,13 +50,13 @@ impl<'a> ScopedName<'a> {
         Some(Self { name, network })
     }
 
-    /// Expands a member's listed name. If its last label is one of the interface's networks, the
+    /// Expands a resident's listed name. If its last label is one of the interface's networks, the
     /// name is in that network. Otherwise it is in the default network or, if the interface is not
     /// attached to that, in each of the interface's networks.
-    pub(super) fn of_member(listed: &'a str, member: &'a Member) -> Vec<Self> {
+    pub(super) fn of_resident(listed: &'a str, resident: &'a Resident) -> Vec<Self> {
         if let Some((name, network)) = listed.rsplit_once('.')
             && network != DEFAULT
-            && member.attached.contains(network)
+            && resident.attached.contains(network)
         {
             return vec![Self { name, network }];
         }
@@ -64,10 +64,10 @@ impl<'a> ScopedName<'a> {
             name: listed,
             network,
         };
-        if member.attached.contains(DEFAULT) {
+        if resident.attached.contains(DEFAULT) {
             return vec![in_network(DEFAULT)];
         }
-        member.attached.names().map(in_network).collect()
+        resident.attached.names().map(in_network).collect()
     }
 
     /// The name of the record in a table.
@@ -90,7 +90,7 @@ impl fmt::Display for ScopedName<'_> {
 /// Whether a name looks like one of the internal network records. Such names can't be added or
 /// looked up.
 pub(super) fn is_reserved(name: &str) -> bool {
-    name.ends_with(SUFFIX) || members::parse(name).is_some()
+    name.ends_with(SUFFIX) || residents::parse(name).is_some()
 }
 
 impl Viewer {

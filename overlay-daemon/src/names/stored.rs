@@ -59,7 +59,7 @@ pub(super) struct StoredDirectory {
     node: String,
     directory: Directory,
     cache: Cache<Snapshot>,
-    member_changes: watch::Receiver<()>,
+    resident_changes: watch::Receiver<()>,
     /// Whether the directory has changed since the last write.
     is_outdated: bool,
     /// The earliest time of the next write for a change of names.
@@ -72,7 +72,7 @@ impl StoredDirectory {
         Self {
             node: config.node_name.clone(),
             directory: state.shared(),
-            member_changes: state.shared::<Directory>().read().watch_members(),
+            resident_changes: state.shared::<Directory>().read().watch_residents(),
             cache: Cache::new(state, FILE.path(&config.state_dir), consequence),
             is_outdated: false,
             next_write: Instant::now(),
@@ -113,17 +113,17 @@ impl StoredDirectory {
         self.is_outdated.then_some(self.next_write)
     }
 
-    /// Writes changed members at once, because the rules after a crash depend on them, and other
+    /// Writes changed residents at once, because the rules after a crash depend on them, and other
     /// changes at an interval that grows with the number of `peers`.
     pub fn store_if_due(&mut self, peers: usize) {
         let now = Instant::now();
-        let have_members_changed = self.member_changes.borrow_and_update().has_changed();
-        if have_members_changed || self.due_at().is_some_and(|due| due <= now) {
+        let have_residents_changed = self.resident_changes.borrow_and_update().has_changed();
+        if have_residents_changed || self.due_at().is_some_and(|due| due <= now) {
             self.store();
             self.is_outdated = false;
             self.next_write = now + INTERVAL_PER_PEER * peers as u32;
         }
-        if have_members_changed {
+        if have_residents_changed {
             self.cache.hurry();
         }
     }
@@ -153,7 +153,7 @@ impl StoredDirectory {
 mod tests {
     use names::{Origin, Record};
 
-    use super::super::members::{self, Member};
+    use super::super::residents::{self, Resident};
     use super::*;
     use crate::core::Context;
 
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn names_wait_for_the_interval_but_members_do_not() {
+    async fn names_wait_for_the_interval_but_residents_do_not() {
         let context = Context::new(Config::default(), &[]);
         let directory = context.state.shared::<Directory>();
         let mut stored = StoredDirectory::new(&context.config, &context.state);
@@ -184,10 +184,10 @@ mod tests {
         };
         assert!(is_written_at_once(&["web".into()]));
         assert!(!is_written_at_once(&["db".into()]));
-        let member = Member {
+        let resident = Resident {
             networks: "shop".parse().unwrap(),
             attached: "shop".parse().unwrap(),
         };
-        assert!(is_written_at_once(&members::encode(&member)));
+        assert!(is_written_at_once(&residents::encode(&resident)));
     }
 }

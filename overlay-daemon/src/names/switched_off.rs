@@ -1,7 +1,7 @@
-//! Builds the table of a node whose names were disabled: network members only, no names.
+//! Builds the table of a node whose names were disabled: network residents only, no names.
 //!
 //! Such a node keeps replicating. Its peers cannot distinguish silence from a fault, so they would
-//! otherwise keep its last members forever.
+//! otherwise keep its last residents forever.
 
 use std::convert::Infallible;
 use std::io;
@@ -16,13 +16,13 @@ use tracing::debug;
 
 use super::directory::Directory;
 use super::leases::{LeaseWatch, Leases};
-use super::members;
-use super::outputs::LocalMembers;
+use super::outputs::LocalResidents;
 use super::own::OwnTable;
+use super::residents;
 use crate::core::{State, publish};
 
 /// Whether this node ever had names enabled, so that peers may still hold its table. The evidence
-/// is the stored directory, or the file that lists the local members with rules.
+/// is the stored directory, or the file that lists the local residents with rules.
 pub(super) fn is_known_to_peers(config: &Config) -> bool {
     state_files::NAMES.path(&config.state_dir).exists()
         || config.run_dir.join(admission::FILE).exists()
@@ -30,13 +30,13 @@ pub(super) fn is_known_to_peers(config: &Config) -> bool {
 
 /// Takes the place of [`OwnNames`](super::own::OwnNames).
 #[derive(Debug)]
-pub(super) struct OwnMembers {
+pub(super) struct OwnResidents {
     state: State,
     watch: LeaseWatch,
 }
 
-impl OwnMembers {
-    /// Reads the leases, and publishes their members.
+impl OwnResidents {
+    /// Reads the leases, and publishes their residents.
     pub fn new(config: &Config, state: &State, watch: LeaseWatch) -> Self {
         let directory = state.shared::<Directory>();
         // The stored table stands in until the leases can be read.
@@ -68,21 +68,21 @@ impl OwnMembers {
         match leases {
             Ok(leases) => {
                 publish(&self.state.output(), OwnTable(Arc::new(table_of(&leases))));
-                publish(&self.state.output(), LocalMembers(Some(leases.members)));
+                publish(&self.state.output(), LocalResidents(Some(leases.residents)));
             }
             Err(error) => {
                 debug!(%error, "cannot read the networks of containers");
-                publish(&self.state.output(), LocalMembers(None));
+                publish(&self.state.output(), LocalResidents(None));
             }
         }
     }
 }
 
-/// The table with the records for the networks of the members, and no names.
+/// The table with the records for the networks of the residents, and no names.
 fn table_of(leases: &Leases) -> Table {
     let mut names: Vec<(String, IpAddr)> = Vec::new();
-    for (address, local) in leases.members.iter() {
-        for name in members::encode(&local.member) {
+    for (address, local) in leases.residents.iter() {
+        for name in residents::encode(&local.resident) {
             names.push((name, *address));
         }
     }

@@ -20,9 +20,9 @@ use tokio::time::sleep;
 
 use super::directory::Directory;
 use super::leases::LeaseWatch;
-use super::outputs::{LocalMembers, Refresh};
+use super::outputs::{LocalResidents, Refresh};
 use super::own::{NameAction, NameCommand, OwnNames, OwnReport, OwnTable};
-use super::switched_off::{OwnMembers, is_known_to_peers};
+use super::switched_off::{OwnResidents, is_known_to_peers};
 use crate::core::State;
 use crate::membership::Membership;
 
@@ -90,8 +90,8 @@ impl TestNode {
         OwnNames::new(&self.config, &self.state, LeaseWatch::new(self.leases()))
     }
 
-    fn own_members(&self) -> OwnMembers {
-        OwnMembers::new(&self.config, &self.state, LeaseWatch::new(self.leases()))
+    fn own_residents(&self) -> OwnResidents {
+        OwnResidents::new(&self.config, &self.state, LeaseWatch::new(self.leases()))
     }
 
     async fn start(&self) {
@@ -190,10 +190,10 @@ impl TestNode {
         directory.read().index.get("n1").unwrap().clone()
     }
 
-    /// The addresses of the local members; `None` if they are unknown.
-    fn local_members(&self) -> Option<Vec<IpAddr>> {
-        let members = self.state.watch::<LocalMembers>().borrow().0.clone()?;
-        Some(members.keys().copied().collect())
+    /// The addresses of the local residents; `None` if they are unknown.
+    fn local_residents(&self) -> Option<Vec<IpAddr>> {
+        let residents = self.state.watch::<LocalResidents>().borrow().0.clone()?;
+        Some(residents.keys().copied().collect())
     }
 
     fn warnings(&self) -> Vec<String> {
@@ -243,7 +243,7 @@ async fn the_stored_table_is_replaced_before_the_loop_runs() {
     let directory = node.state.shared::<Directory>();
     assert_eq!(directory.read().index.names(ip(2)), ["web", "alias"]);
     assert!(directory.read().index.addresses("ended").is_empty());
-    assert_eq!(node.local_members(), Some(vec![]));
+    assert_eq!(node.local_residents(), Some(vec![]));
 }
 
 #[tokio::test(start_paused = true)]
@@ -264,7 +264,7 @@ async fn the_table_follows_the_leases_without_a_request() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refresh_is_answered_when_the_new_member_is_published() {
+async fn a_refresh_is_answered_when_the_new_resident_is_published() {
     let node = TestNode::with_web();
     node.start().await;
     node.add_container(3, &["db"], "shop:internal");
@@ -278,7 +278,7 @@ async fn a_refresh_is_answered_when_the_new_member_is_published() {
             "web"
         ]
     );
-    assert_eq!(node.local_members(), Some(vec![ip(3)]));
+    assert_eq!(node.local_residents(), Some(vec![ip(3)]));
     let networks = node.state.shared::<Directory>().read().networks(ip(3));
     assert_eq!(networks.to_string(), "shop:internal");
 }
@@ -305,7 +305,7 @@ async fn only_addresses_in_the_own_cidrs_are_published() {
     node.start().await;
     assert!(node.published().is_empty());
     assert!(node.warnings().is_empty(), "the CIDRs are unknown");
-    assert_eq!(node.local_members(), Some(vec![ip(2)]));
+    assert_eq!(node.local_residents(), Some(vec![ip(2)]));
     assert_fails_with(node.add("web", 2).await, "no subnet yet");
 
     node.change_membership(|membership| membership.own_cidrs = vec![CIDR.parse().unwrap()])
@@ -501,53 +501,53 @@ async fn unreadable_leases_keep_the_names_and_are_read_again_every_second() {
     node.break_names();
     node.refresh().await;
     assert_eq!(node.published(), ["web"]);
-    assert_eq!(node.local_members(), None);
+    assert_eq!(node.local_residents(), None);
     assert!(node.warnings()[0].starts_with("cannot read the names of containers in"));
 
     // The leases are as before, but the warning has to end.
     node.repair_names();
     wait(900).await;
-    assert_eq!(node.local_members(), None);
+    assert_eq!(node.local_residents(), None);
     wait(200).await;
-    assert_eq!(node.local_members(), Some(vec![]));
+    assert_eq!(node.local_residents(), Some(vec![]));
     assert!(node.warnings().is_empty());
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_names_only_the_members_are_published() {
+async fn without_names_only_the_residents_are_published() {
     let node = TestNode::with_web();
     node.add_container(3, &["db"], "shop");
-    let own = node.own_members();
+    let own = node.own_residents();
     assert_eq!(node.published(), ["-.shop.-attached"]);
-    assert_eq!(node.local_members(), Some(vec![ip(3)]));
+    assert_eq!(node.local_residents(), Some(vec![ip(3)]));
 
     tokio::spawn(own.run());
     settle().await;
     node.remove_container(3);
     settle().await;
     assert!(node.published().is_empty());
-    assert_eq!(node.local_members(), Some(vec![]));
+    assert_eq!(node.local_residents(), Some(vec![]));
 
     node.break_names();
     // No watched directory has changed, so only the next read of all files fails.
     wait(31_000).await;
-    assert_eq!(node.local_members(), None);
+    assert_eq!(node.local_residents(), None);
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_names_the_stored_members_stand_in_for_unreadable_leases() {
+async fn without_names_the_stored_residents_stand_in_for_unreadable_leases() {
     let node = TestNode::with_web();
     node.store_table(&["-.blog.-attached", "old"]);
     node.break_names();
-    tokio::spawn(node.own_members().run());
+    tokio::spawn(node.own_residents().run());
     settle().await;
     assert_eq!(node.published(), ["-.blog.-attached"]);
-    assert_eq!(node.local_members(), None);
+    assert_eq!(node.local_residents(), None);
 
     node.repair_names();
     wait(1100).await;
     assert!(node.published().is_empty());
-    assert_eq!(node.local_members(), Some(vec![]));
+    assert_eq!(node.local_residents(), Some(vec![]));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Passes only changed members to the compiler, so that container startup time does not depend on
+//! Passes only changed residents to the compiler, so that container startup time does not depend on
 //! the cluster's size.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,37 +12,37 @@ use policy::isolation::{self, Isolation, Topology};
 
 use super::ledger::Ledger;
 use super::segment::{BridgePort, BridgePorts};
-use crate::names::members::{Member, Members};
-use crate::names::outputs::LocalMember;
+use crate::names::outputs::LocalResident;
+use crate::names::residents::{Resident, Residents};
 
-/// The compiler, and the members last passed to it.
+/// The compiler, and the residents last passed to it.
 #[derive(Debug, Default)]
 pub(super) struct Compilation {
     pub isolation: Isolation,
-    /// The members of the other nodes, by node.
-    remote: BTreeMap<String, Arc<Members>>,
-    local: BTreeMap<IpAddr, CompiledMember>,
+    /// The residents of the other nodes, by node.
+    remote: BTreeMap<String, Arc<Residents>>,
+    local: BTreeMap<IpAddr, CompiledResident>,
     ports: Arc<BridgePorts>,
     /// Whether `local` has changed since `ports` was computed.
     are_ports_outdated: bool,
 }
 
-/// A local member, as last passed to the compiler.
+/// A local resident, as last passed to the compiler.
 #[derive(Debug, PartialEq, Eq)]
-struct CompiledMember {
-    local: Arc<LocalMember>,
-    /// The nodes that have not acknowledged this member's networks. Only nodes with members of
+struct CompiledResident {
+    local: Arc<LocalResident>,
+    /// The nodes that have not acknowledged this resident's networks. Only nodes with residents of
     /// their own are included.
     unaware_nodes: BTreeSet<String>,
 }
 
 impl Compilation {
-    /// Whether the cluster has no member.
+    /// Whether the cluster has no resident.
     pub fn is_empty(&self) -> bool {
         self.remote.is_empty() && self.local.is_empty()
     }
 
-    /// Compiles the rules for the current members. Returns the difference since the last call.
+    /// Compiles the rules for the current residents. Returns the difference since the last call.
     pub fn take_changes(&mut self, topology: Topology) -> Changes {
         let changes = self.isolation.take_changes(topology);
         if self.are_ports_outdated || !changes.is_empty() {
@@ -52,18 +52,18 @@ impl Compilation {
         changes
     }
 
-    /// The local members' bridge ports, as of the last [`Self::take_changes`].
+    /// The local residents' bridge ports, as of the last [`Self::take_changes`].
     pub fn ports(&self) -> Arc<BridgePorts> {
         Arc::clone(&self.ports)
     }
 
-    /// Returns the bridge port of each local member, with its class under the current rules.
-    /// Members with the same rules share their egress and ingress chains, so the names of these two
-    /// chains identify the class.
+    /// Returns the bridge port of each local resident, with its class under the current rules.
+    /// Residents with the same rules share their egress and ingress chains, so the names of these
+    /// two chains identify the class.
     fn current_ports(&self) -> BridgePorts {
         let rules = self.isolation.rules();
         let mut ports = BridgePorts::new();
-        for (&address, CompiledMember { local, .. }) in &self.local {
+        for (&address, CompiledResident { local, .. }) in &self.local {
             let chains = [&rules.egress, &rules.ingress]
                 .map(|chains| chains.get(&address).map_or("", |chain| chain.as_str()));
             let port = BridgePort {
@@ -76,61 +76,61 @@ impl Compilation {
         ports
     }
 
-    /// Replaces all members with the other nodes' members from `remote` and the local ones from
+    /// Replaces all residents with the other nodes' residents from `remote` and the local ones from
     /// `ledger`.
-    pub fn set_members(&mut self, remote: BTreeMap<String, Arc<Members>>, ledger: &Ledger) {
-        let local = local_members(ledger, &remote);
+    pub fn set_residents(&mut self, remote: BTreeMap<String, Arc<Residents>>, ledger: &Ledger) {
+        let local = local_residents(ledger, &remote);
         let mut changed: BTreeSet<IpAddr> = differences(&self.local, &local).copied().collect();
         if !changed.is_empty() {
             self.are_ports_outdated = true;
         }
-        let no_members = Arc::new(Members::new());
+        let no_residents = Arc::new(Residents::new());
         for node in differences(&self.remote, &remote) {
-            let old = self.remote.get(node).unwrap_or(&no_members);
-            let new = remote.get(node).unwrap_or(&no_members);
+            let old = self.remote.get(node).unwrap_or(&no_residents);
+            let new = remote.get(node).unwrap_or(&no_residents);
             changed.extend(differences(old, new));
         }
         self.remote = remote;
         self.local = local;
         for address in changed {
-            let member = self.member(address);
-            self.isolation.set_member(address, member);
+            let resident = self.resident(address);
+            self.isolation.set_resident(address, resident);
         }
     }
 
-    /// The member with an address, in the compiler's form. A local member takes precedence over a
-    /// remote one.
-    fn member(&self, address: IpAddr) -> Option<isolation::Member> {
+    /// The resident with an address, in the compiler's form. A local resident takes precedence over
+    /// a remote one.
+    fn resident(&self, address: IpAddr) -> Option<isolation::Resident> {
         if let Some(compiled) = self.local.get(&address) {
-            return Some(isolation::Member {
+            return Some(isolation::Resident {
                 is_local: true,
                 unaware_nodes: compiled.unaware_nodes.clone(),
-                ..for_compiler(&compiled.local.member)
+                ..for_compiler(&compiled.local.resident)
             });
         }
         self.remote
             .values()
-            .find_map(|members| members.get(&address))
+            .find_map(|residents| residents.get(&address))
             .map(for_compiler)
     }
 }
 
-/// The ledger's members, each with the nodes that must not reach it yet.
-fn local_members(
+/// The ledger's residents, each with the nodes that must not reach it yet.
+fn local_residents(
     ledger: &Ledger,
-    remote: &BTreeMap<String, Arc<Members>>,
-) -> BTreeMap<IpAddr, CompiledMember> {
-    let compiled = ledger.members().iter().map(|(&address, local)| {
-        // A wrong connection requires an outdated member record, so nodes without members don't
+    remote: &BTreeMap<String, Arc<Residents>>,
+) -> BTreeMap<IpAddr, CompiledResident> {
+    let compiled = ledger.residents().iter().map(|(&address, local)| {
+        // A wrong connection requires an outdated resident record, so nodes without residents don't
         // matter.
         let unaware_nodes = ledger
             .unaware_nodes(address)
             .filter(|node| remote.contains_key(*node));
-        let member = CompiledMember {
+        let resident = CompiledResident {
             local: Arc::clone(local),
             unaware_nodes: unaware_nodes.cloned().collect(),
         };
-        (address, member)
+        (address, resident)
     });
     compiled.collect()
 }
@@ -150,13 +150,13 @@ fn differences<'a, K: Ord, V: Eq>(
     })
 }
 
-/// Converts a member to the compiler's form, treating it as remote.
-fn for_compiler(Member { networks, attached }: &Member) -> isolation::Member {
+/// Converts a resident to the compiler's form, treating it as remote.
+fn for_compiler(Resident { networks, attached }: &Resident) -> isolation::Resident {
     let others = |networks: &Networks| {
         let names = networks.names().filter(|name| *name != DEFAULT);
         names.map(str::to_owned).collect()
     };
-    isolation::Member {
+    isolation::Resident {
         networks: others(networks),
         is_in_default: networks.contains(DEFAULT),
         attached: others(attached),
@@ -166,6 +166,6 @@ fn for_compiler(Member { networks, attached }: &Member) -> isolation::Member {
             .collect(),
         is_attached_to_default: attached.contains(DEFAULT),
         is_internal: networks.are_internal(),
-        ..isolation::Member::default()
+        ..isolation::Resident::default()
     }
 }

@@ -1,7 +1,7 @@
 //! The loop that keeps the network rules applied.
 //!
-//! A round runs after every request, and after every change to the members, nodes or tables. It
-//! reads the local members, waits briefly for the peers to acknowledge new ones, and writes the
+//! A round runs after every request, and after every change to the residents, nodes or tables. It
+//! reads the local residents, waits briefly for the peers to acknowledge new ones, and writes the
 //! rules. Requests are answered afterwards, so a container is only admitted once its rules are
 //! applied.
 
@@ -33,7 +33,7 @@ use crate::core::{State, publish};
 use crate::membership::Membership;
 use crate::membership::source::OwnNode;
 use crate::names::directory::Directory;
-use crate::names::outputs::{Acknowledged, LocalMembers};
+use crate::names::outputs::{Acknowledged, LocalResidents};
 
 /// How long a new container waits for the peers to learn of it, so that its first packet gets
 /// through.
@@ -70,7 +70,7 @@ pub(super) struct EventLoop<H: Host> {
     host: H,
     directory: Directory,
     membership: watch::Receiver<Membership>,
-    local: watch::Receiver<LocalMembers>,
+    local: watch::Receiver<LocalResidents>,
     acknowledged: watch::Receiver<Acknowledged>,
     requests: mpsc::Receiver<NetworkRequest>,
     /// The underlay addresses of this node.
@@ -81,14 +81,14 @@ pub(super) struct EventLoop<H: Host> {
     ledger: Ledger,
     peer_file: PeerFile,
     compilation: Compilation,
-    /// `None` until the cluster has a member.
+    /// `None` until the cluster has a resident.
     kernel: Option<Kernel<H>>,
     /// Whether the kernel still has the previous daemon's rules.
     has_inherited_rules: bool,
 }
 
 impl<H: Host> EventLoop<H> {
-    /// Immediately writes the rules for the stored members, unless the kernel still has the
+    /// Immediately writes the rules for the stored residents, unless the kernel still has the
     /// previous daemon's rules.
     pub fn new(config: &Config, state: &State, host: H) -> Result<Self, Problem> {
         let has_inherited_rules = host.has_table(NETWORKS_TABLE)?;
@@ -123,20 +123,20 @@ impl<H: Host> EventLoop<H> {
 
     /// Writes the rules without waiting for the peers.
     fn write_first_rules(&mut self) -> Result<(), Problem> {
-        self.read_local_members()?;
+        self.read_local_residents()?;
         self.write_rules()
     }
 
     /// Runs a round after each event, answers the requests, and publishes the [`RulesProblem`].
     pub async fn run(mut self) -> Infallible {
-        let mut members = self.directory.read().watch_members();
+        let mut residents = self.directory.read().watch_residents();
         // Keep the previous daemon's rules while we catch up with the peers.
         if self.has_inherited_rules {
             self.wait_for_contact_with_peers().await;
         }
         let mut requests = Vec::new();
         loop {
-            members.mark_unchanged();
+            residents.mark_unchanged();
             let result = self.run_round().await;
             for request in requests.drain(..) {
                 self.answer(request, &result);
@@ -151,7 +151,7 @@ impl<H: Host> EventLoop<H> {
             let has_rules = self.has_rules();
             tokio::select! {
                 1.. = self.requests.recv_many(&mut requests, MAX_QUEUED_REQUESTS) => {}
-                Ok(()) = members.changed() => {}
+                Ok(()) = residents.changed() => {}
                 Ok(()) = self.local.changed() => {}
                 Ok(()) = self.membership.changed(), if has_rules => {}
                 Ok(()) = self.acknowledged.changed(), if self.ledger.awaits_acknowledgements() => {}
@@ -179,12 +179,12 @@ impl<H: Host> EventLoop<H> {
 
     /// Brings the kernel's rules up to date.
     async fn run_round(&mut self) -> Result<(), Problem> {
-        let new_addresses = self.read_local_members()?;
+        let new_addresses = self.read_local_residents()?;
         self.wait_for_acknowledgements(&new_addresses).await;
         // The leases may have changed during the wait. The call cannot fail, because `state` keeps
         // the sender alive.
         if self.local.has_changed().unwrap_or_default() {
-            self.read_local_members()?;
+            self.read_local_residents()?;
             self.ledger.acknowledge(&self.acknowledged.borrow());
         }
         self.write_rules()?;
@@ -194,11 +194,11 @@ impl<H: Host> EventLoop<H> {
         Ok(self.host.delete_table(disconnection::TABLE)?)
     }
 
-    /// Passes the local members and the peers to the ledger. Returns the addresses of new
+    /// Passes the local residents and the peers to the ledger. Returns the addresses of new
     /// interfaces.
-    fn read_local_members(&mut self) -> Result<Vec<IpAddr>, Problem> {
-        let members = self.local.borrow_and_update().0.clone();
-        let members = members.ok_or_else(|| {
+    fn read_local_residents(&mut self) -> Result<Vec<IpAddr>, Problem> {
+        let residents = self.local.borrow_and_update().0.clone();
+        let residents = residents.ok_or_else(|| {
             Problem::new("networks", "the leases of the containers cannot be read")
         })?;
         let directory = self.directory.read();
@@ -208,7 +208,7 @@ impl<H: Host> EventLoop<H> {
             .map(|(node, _)| node)
             .filter(|node| *node != self.config.node_name)
             .collect();
-        Ok(self.ledger.set_members(members, &peers))
+        Ok(self.ledger.set_residents(residents, &peers))
     }
 
     /// Passes acknowledgements to the ledger until all running peers know the networks of
@@ -248,18 +248,18 @@ impl<H: Host> EventLoop<H> {
             .collect()
     }
 
-    /// Compiles the rules for the members of all nodes, and writes both nftables tables, the peer
+    /// Compiles the rules for the residents of all nodes, and writes both nftables tables, the peer
     /// file and the ledger's file.
     fn write_rules(&mut self) -> Result<(), Problem> {
-        let mut remote = self.directory.read().members().clone();
+        let mut remote = self.directory.read().residents().clone();
         remote.remove(&self.config.node_name);
         let topology = self.topology();
         self.peer_file
-            .update(self.ledger.members(), &remote, &topology.hosts);
-        self.compilation.set_members(remote, &self.ledger);
+            .update(self.ledger.residents(), &remote, &topology.hosts);
+        self.compilation.set_residents(remote, &self.ledger);
         if !self.has_rules() && self.kernel.is_none() {
             // There are no tables to write or to delete, but the ledger's file may list former
-            // members.
+            // residents.
             return self.ledger.commit(|| Ok(()));
         }
         let fixed_inputs = self.fixed_rule_inputs(&topology);
@@ -357,12 +357,12 @@ impl<H: Host> EventLoop<H> {
     }
 
     fn check_admission(&self, admission: &Admission) -> Result<(), Refusal> {
-        // Without the source check, a container could use the address of a member of another
+        // Without the source check, a container could use the address of a resident of another
         // network.
         if !self.config.source_check && !admission.networks.are_default() {
             return Err(Refusal::Unavailable);
         }
-        limits::check(admission, self.ledger.members(), &self.directory.read())
+        limits::check(admission, self.ledger.residents(), &self.directory.read())
     }
 
     /// Why this node is not ready, if `round` or the settings prevent it.
@@ -372,7 +372,7 @@ impl<H: Host> EventLoop<H> {
             // warning from `names`.
             return self.has_rules().then(|| problem.clone());
         }
-        if self.config.names || self.ledger.members().is_empty() {
+        if self.config.names || self.ledger.residents().is_empty() {
             return None;
         }
         let cause = r#""names" is false, but containers have other networks than "heddle""#;

@@ -62,7 +62,7 @@ impl<H: Host> Kernel<H> {
         })
     }
 
-    /// Updates `inet heddle_networks`, or deletes it if the cluster has no members. `changes` is
+    /// Updates `inet heddle_networks`, or deletes it if the cluster has no residents. `changes` is
     /// how `rules` differs from the previous call. After an error, the next call replaces the
     /// table.
     pub fn write_rules(
@@ -71,9 +71,9 @@ impl<H: Host> Kernel<H> {
         rules: &RuleSet,
         changes: &Changes,
     ) -> netlink::Result<()> {
-        // `known` holds the addresses of all members, on any node.
-        let has_members = !rules.known.is_empty();
-        if !has_members {
+        // `known` holds the addresses of all residents, on any node.
+        let has_residents = !rules.known.is_empty();
+        if !has_residents {
             self.fixed_inputs = None;
             self.rules_table.delete()?;
             return Ok(());

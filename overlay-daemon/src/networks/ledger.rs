@@ -20,22 +20,22 @@ use node_api::Problem;
 use node_api::config::{Config, SOCKET};
 use tracing::debug;
 
-use crate::names::members;
-use crate::names::outputs::{Acknowledged, LocalMember};
+use crate::names::outputs::{Acknowledged, LocalResident};
+use crate::names::residents;
 
-/// The local members, the nodes that are unaware of each, and the file that lists both.
+/// The local residents, the nodes that are unaware of each, and the file that lists both.
 #[derive(Debug)]
 pub(super) struct Ledger {
     path: PathBuf,
     /// The content of the file; `None` if the file is damaged.
     stored: Option<RuledAddresses>,
-    /// For the address of each member, the nodes that have not acknowledged its networks.
+    /// For the address of each resident, the nodes that have not acknowledged its networks.
     current: RuledAddresses,
-    members: Arc<BTreeMap<IpAddr, Arc<LocalMember>>>,
+    residents: Arc<BTreeMap<IpAddr, Arc<LocalResident>>>,
 }
 
 impl Ledger {
-    /// Reads the previous daemon's file. If there is no readable file, all members count as new.
+    /// Reads the previous daemon's file. If there is no readable file, all residents count as new.
     pub fn new(config: &Config) -> Self {
         // `ruled_addresses` takes the path of the daemon's socket, as the plugin knows it, and
         // reads `admission::FILE` beside it. That is the file at `path` below.
@@ -50,38 +50,38 @@ impl Ledger {
             path: config.run_dir.join(admission::FILE),
             current: stored.clone().unwrap_or_default(),
             stored,
-            members: Arc::default(),
+            residents: Arc::default(),
         }
     }
 
-    pub fn members(&self) -> &BTreeMap<IpAddr, Arc<LocalMember>> {
-        &self.members
+    pub fn residents(&self) -> &BTreeMap<IpAddr, Arc<LocalResident>> {
+        &self.residents
     }
 
-    /// Replaces the members, and forgets unaware nodes that are no longer in `peers`. Returns the
+    /// Replaces the residents, and forgets unaware nodes that are no longer in `peers`. Returns the
     /// addresses of new interfaces; all `peers` start out unaware of these.
-    pub fn set_members(
+    pub fn set_residents(
         &mut self,
-        members: Arc<BTreeMap<IpAddr, Arc<LocalMember>>>,
+        residents: Arc<BTreeMap<IpAddr, Arc<LocalResident>>>,
         peers: &BTreeSet<&str>,
     ) -> Vec<IpAddr> {
-        // With the same members, only the unaware nodes can change.
-        if Arc::ptr_eq(&self.members, &members) && !self.awaits_acknowledgements() {
+        // With the same residents, only the unaware nodes can change.
+        if Arc::ptr_eq(&self.residents, &residents) && !self.awaits_acknowledgements() {
             return Vec::new();
         }
         let mut new_addresses = Vec::new();
         let mut former = mem::take(&mut self.current);
-        for (&address, local) in members.iter() {
+        for (&address, local) in residents.iter() {
             let formerly_unaware = former.remove(&address);
             let unaware = match formerly_unaware {
                 Some(mut unaware) if !self.has_other_interface(address, local) => {
                     unaware.retain(|node| peers.contains(node.as_str()));
                     unaware
                 }
-                // The interface is in the default network. It only became a member because its
+                // The interface is in the default network. It only became a resident because its
                 // running container was connected to another network, so the peers' assumptions
                 // about it still hold.
-                _ if local.member.attached.are_default() => BTreeSet::new(),
+                _ if local.resident.attached.are_default() => BTreeSet::new(),
                 _ => {
                     new_addresses.push(address);
                     peers.iter().copied().map(str::to_owned).collect()
@@ -89,26 +89,26 @@ impl Ledger {
             };
             self.current.insert(address, unaware);
         }
-        self.members = members;
+        self.residents = residents;
         new_addresses
     }
 
-    /// Whether the known member at this address differs from `new` in its port or networks. Always
-    /// false right after startup, when we only know the addresses from the file.
-    fn has_other_interface(&self, address: IpAddr, new: &LocalMember) -> bool {
-        self.members
-            .get(&address)
-            .is_some_and(|old| old.port != new.port || old.member.attached != new.member.attached)
+    /// Whether the known resident at this address differs from `new` in its port or networks.
+    /// Always false right after startup, when we only know the addresses from the file.
+    fn has_other_interface(&self, address: IpAddr, new: &LocalResident) -> bool {
+        self.residents.get(&address).is_some_and(|old| {
+            old.port != new.port || old.resident.attached != new.resident.attached
+        })
     }
 
-    /// Marks a node as aware of a member once its copy of our table has that member's networks.
+    /// Marks a node as aware of a resident once its copy of our table has that resident's networks.
     pub fn acknowledge(&mut self, Acknowledged(tables): &Acknowledged) {
         for (address, unaware) in &mut self.current {
             if unaware.is_empty() {
                 continue;
             }
-            let member = self.members.get(address);
-            let attached = member.map(|local| &local.member.attached);
+            let resident = self.residents.get(address);
+            let attached = resident.map(|local| &local.resident.attached);
             unaware.retain(|node| {
                 let table = tables.get(node);
                 let acknowledged = table.and_then(|table| attached_networks(table, *address));
@@ -121,13 +121,13 @@ impl Ledger {
         self.current.get(&address).into_iter().flatten()
     }
 
-    /// Whether any node is unaware of any member.
+    /// Whether any node is unaware of any resident.
     pub fn awaits_acknowledgements(&self) -> bool {
         self.current.values().any(|unaware| !unaware.is_empty())
     }
 
-    /// Updates the file and calls `write_rules`, which writes the current members' rules to the
-    /// kernel. The file keeps listing former members until the rules are written.
+    /// Updates the file and calls `write_rules`, which writes the current residents' rules to the
+    /// kernel. The file keeps listing former residents until the rules are written.
     pub fn commit(
         &mut self,
         write_rules: impl FnOnce() -> Result<(), Problem>,
@@ -135,7 +135,7 @@ impl Ledger {
         if self.stored.as_ref() == Some(&self.current) {
             return write_rules();
         }
-        // A damaged file lists no former members.
+        // A damaged file lists no former residents.
         let mut former_and_current = self.stored.clone().unwrap_or_default();
         former_and_current.extend(self.current.clone());
         // A full disk makes new containers fail, but must not stop us from withdrawing the rules
@@ -159,12 +159,12 @@ impl Ledger {
     }
 }
 
-/// The networks that `table` lists for the interface at `address`, or `None` if it is not a member
-/// there.
+/// The networks that `table` lists for the interface at `address`, or `None` if it is not a
+/// resident there.
 fn attached_networks(table: &Table, address: IpAddr) -> Option<Networks> {
     let records = table.essential_records();
-    let mut members = members::decode(records.filter(|record| record.address == address));
-    members.remove(&address).map(|member| member.attached)
+    let mut residents = residents::decode(records.filter(|record| record.address == address));
+    residents.remove(&address).map(|resident| resident.attached)
 }
 
 /// Replaces the file, or removes it if there are no addresses.

@@ -10,13 +10,13 @@ use names::{MAX_TABLE_SIZE, NodeTable, Table};
 use node_api::Problem;
 
 use crate::names::directory::Content;
-use crate::names::members::Member;
-use crate::names::outputs::LocalMember;
+use crate::names::outputs::LocalResident;
+use crate::names::residents::Resident;
 
 /// The maximum number of networks in a cluster. It can be exceeded if several nodes add networks
 /// concurrently.
 const MAX_PER_CLUSTER: usize = 4096;
-/// An upper bound for the size in bytes of a member's record in a name table.
+/// An upper bound for the size in bytes of a resident's record in a name table.
 const MAX_RECORD_SIZE: usize = 128;
 
 #[derive(Debug, thiserror::Error)]
@@ -40,25 +40,25 @@ pub(super) enum Refusal {
     ClusterFull(String),
 }
 
-/// Checks a new attachment against its leases and all limits. `local` has the members of this node
-/// according to their leases, including the new one.
+/// Checks a new attachment against its leases and all limits. `local` has the residents of this
+/// node according to their leases, including the new one.
 pub(super) fn check(
     new: &Admission,
-    local: &BTreeMap<IpAddr, Arc<LocalMember>>,
+    local: &BTreeMap<IpAddr, Arc<LocalResident>>,
     directory: &Content,
 ) -> Result<(), Refusal> {
-    let in_default_network = Member::default();
+    let in_default_network = Resident::default();
     for address in &new.addresses {
-        let member = match local.get(address) {
-            Some(local) => &local.member,
+        let resident = match local.get(address) {
+            Some(local) => &local.resident,
             None => &in_default_network,
         };
         // `attached` holds the interface's networks, and `networks` the whole container's.
-        let has_requested_networks = member.attached.names().eq(new.networks.names());
+        let has_requested_networks = resident.attached.names().eq(new.networks.names());
         if !has_requested_networks {
             return Err(Refusal::NoLease(*address));
         }
-        let count = member.networks.names().count();
+        let count = resident.networks.names().count();
         if count > MAX_PER_CONTAINER {
             return Err(Refusal::Invalid(InvalidNetworks::TooMany(count)));
         }
@@ -66,12 +66,12 @@ pub(super) fn check(
     if new.networks.are_default() {
         return Ok(());
     }
-    // A member that doesn't fit into this node's name table is missing from the directory, and
-    // peers never learn of it. Check only the new addresses for this: other members may differ from
-    // the directory just because their containers are starting or stopping.
+    // A resident that doesn't fit into this node's name table is missing from the directory, and
+    // peers never learn of it. Check only the new addresses for this: other residents may differ
+    // from the directory just because their containers are starting or stopping.
     let is_published = |address: &IpAddr| {
-        let published = directory.member(*address).map(|it| &it.attached);
-        published == local.get(address).map(|it| &it.member.attached)
+        let published = directory.resident(*address).map(|it| &it.attached);
+        published == local.get(address).map(|it| &it.resident.attached)
     };
     let is_own = |entry: &&NodeTable| new.addresses.iter().any(|it| entry.owns(*it));
     let mut entries = directory.index.entries().map(|(_, entry)| entry);
@@ -82,7 +82,7 @@ pub(super) fn check(
     check_networks_of_cluster(new, directory)
 }
 
-/// Whether the table has no room for another member record, even if all names were dropped.
+/// Whether the table has no room for another resident record, even if all names were dropped.
 fn is_full(table: &Table) -> bool {
     table.bytes().len() + MAX_RECORD_SIZE > MAX_TABLE_SIZE
         && table.essential_records().count() == table.records().count()
@@ -93,14 +93,14 @@ fn check_networks_of_cluster(new: &Admission, directory: &Content) -> Result<(),
     // Count only one address family, since one address per interface is enough.
     let counts_ipv4 = new.addresses.iter().any(IpAddr::is_ipv4);
     let networks_of_others = directory
-        .members()
+        .residents()
         .values()
-        .flat_map(|members| members.iter())
+        .flat_map(|residents| residents.iter())
         .filter(|(address, _)| !new.addresses.contains(address))
         .filter(|(address, _)| address.is_ipv4() == counts_ipv4)
-        .map(|(_, member)| member.attached.names());
-    // This sum counts a network once per member. It is usually below the limit anyway, which saves
-    // us building the set.
+        .map(|(_, resident)| resident.attached.names());
+    // This sum counts a network once per resident. It is usually below the limit anyway, which
+    // saves us building the set.
     let upper_bound: usize = networks_of_others.clone().map(|names| names.len()).sum();
     if upper_bound + MAX_PER_CONTAINER <= MAX_PER_CLUSTER {
         return Ok(());
@@ -146,18 +146,18 @@ mod tests {
             },
         );
         let networks = || network.parse().unwrap();
-        let member = Member {
+        let resident = Resident {
             attached: networks(),
             networks: networks(),
         };
-        let member = Arc::new(LocalMember {
-            member,
+        let resident = Arc::new(LocalResident {
+            resident,
             port: String::new(),
         });
-        // Simulate a container that is stopping: it is still a local member, but is missing from
+        // Simulate a container that is stopping: it is still a local resident, but is missing from
         // the directory.
         let gone = IpAddr::from([10, 32, 0, 4]);
-        let local = [(new, Arc::clone(&member)), (gone, member)].into();
+        let local = [(new, Arc::clone(&resident)), (gone, resident)].into();
         format!(
             "{:?}",
             check(

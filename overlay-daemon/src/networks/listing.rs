@@ -9,7 +9,7 @@ use names::{NodeTable, Origin};
 use node_api::socket::networks::{ListedContainer, ListedNetwork};
 
 use crate::names::directory::Content;
-use crate::names::members::{Member, Members};
+use crate::names::residents::{Resident, Residents};
 use crate::names::scope::ScopedName;
 
 /// The containers of one network, by node and name.
@@ -17,17 +17,17 @@ type Containers<'a> = BTreeMap<(&'a str, String), ListedContainer>;
 
 /// All networks with their containers, sorted by name.
 pub(super) fn networks(directory: &Content) -> Vec<ListedNetwork> {
-    let no_members = Members::new();
-    let in_default_network = Member::default();
+    let no_residents = Residents::new();
+    let in_default_network = Resident::default();
     let mut networks: BTreeMap<&str, Containers> = BTreeMap::new();
     for (node, entry) in directory.index.entries() {
-        let members = directory
-            .members()
+        let residents = directory
+            .residents()
             .get(node)
-            .map_or(&no_members, Arc::as_ref);
-        for (address, name) in container_names(entry, members) {
-            let member = members.get(&address).unwrap_or(&in_default_network);
-            for (network, access) in member.attached.iter() {
+            .map_or(&no_residents, Arc::as_ref);
+        for (address, name) in container_names(entry, residents) {
+            let resident = residents.get(&address).unwrap_or(&in_default_network);
+            for (network, access) in resident.attached.iter() {
                 let containers = networks.entry(network).or_default();
                 let container =
                     containers
@@ -36,7 +36,7 @@ pub(super) fn networks(directory: &Content) -> Vec<ListedNetwork> {
                             name: name.clone(),
                             node: node.to_owned(),
                             addresses: Vec::new(),
-                            ports: member.attached.ports(network).map(|list| {
+                            ports: resident.attached.ports(network).map(|list| {
                                 list.ranges().iter().map(ToString::to_string).collect()
                             }),
                             internal: access == Access::Internal,
@@ -54,9 +54,9 @@ pub(super) fn networks(directory: &Content) -> Vec<ListedNetwork> {
         .collect()
 }
 
-/// The addresses to list for a node, each with its container's name. An unnamed member goes by its
-/// address.
-fn container_names(entry: &NodeTable, members: &Members) -> BTreeMap<IpAddr, String> {
+/// The addresses to list for a node, each with its container's name. An unnamed resident goes by
+/// its address.
+fn container_names(entry: &NodeTable, residents: &Residents) -> BTreeMap<IpAddr, String> {
     let mut names = BTreeMap::new();
     for record in entry.records() {
         if record.origin == Origin::Container
@@ -67,7 +67,7 @@ fn container_names(entry: &NodeTable, members: &Members) -> BTreeMap<IpAddr, Str
     }
     // Only one family is listed, so that a container without a name gets one row.
     let has_only_ipv6 = entry.cidrs.iter().all(|cidr| cidr.is_ipv6());
-    for address in members.keys() {
+    for address in residents.keys() {
         if address.is_ipv4() || has_only_ipv6 {
             names.entry(*address).or_insert_with(|| address.to_string());
         }

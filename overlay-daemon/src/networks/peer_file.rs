@@ -1,24 +1,24 @@
-//! Writes the [`network_members`] file, which the Docker driver uses to set up routes in containers
-//! with several interfaces. The daemon lacks `CAP_SYS_ADMIN`, so it cannot change a container's
-//! routes itself.
+//! Writes the [`network_residents`] file, which the Docker driver uses to set up routes in
+//! containers with several interfaces. The daemon lacks `CAP_SYS_ADMIN`, so it cannot change a
+//! container's routes itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use cni::network_members::{self, HOSTS, NetworkMembers};
+use cni::network_residents::{self, HOSTS, NetworkResidents};
 use cni::networks::DEFAULT;
 
 use crate::core::state_files::WriteRetry;
-use crate::names::members::Members;
-use crate::names::outputs::LocalMember;
+use crate::names::outputs::LocalResident;
+use crate::names::residents::Residents;
 
 #[derive(Debug)]
 pub(super) struct PeerFile {
     run_dir: PathBuf,
     /// The content of the file; `None` before the first write, and after a failed one.
-    written: Option<NetworkMembers>,
+    written: Option<NetworkResidents>,
     pub retry: WriteRetry,
 }
 
@@ -31,12 +31,12 @@ impl PeerFile {
         }
     }
 
-    /// Writes the file for these members, unless it is up to date. If that fails, the next call
+    /// Writes the file for these residents, unless it is up to date. If that fails, the next call
     /// retries; meanwhile, a container may connect from the wrong one of its addresses.
     pub fn update(
         &mut self,
-        local: &BTreeMap<IpAddr, Arc<LocalMember>>,
-        remote: &BTreeMap<String, Arc<Members>>,
+        local: &BTreeMap<IpAddr, Arc<LocalResident>>,
+        remote: &BTreeMap<String, Arc<Residents>>,
         hosts: &[IpAddr],
     ) {
         let mut content = content(local, remote);
@@ -46,8 +46,8 @@ impl PeerFile {
         if self.written.as_ref() == Some(&content) {
             return;
         }
-        let written = network_members::write(&self.run_dir, &content)
-            .map_err(|error| format!("cannot write {}: {error}", network_members::FILE));
+        let written = network_residents::write(&self.run_dir, &content)
+            .map_err(|error| format!("cannot write {}: {error}", network_residents::FILE));
         self.written = written.is_ok().then_some(content);
         self.retry.record(written);
     }
@@ -56,25 +56,25 @@ impl PeerFile {
 /// Lists the addresses, on all nodes, of each relevant network. A network is relevant if it has a
 /// local container whose interfaces are in different networks.
 fn content(
-    local: &BTreeMap<IpAddr, Arc<LocalMember>>,
-    remote: &BTreeMap<String, Arc<Members>>,
-) -> NetworkMembers {
+    local: &BTreeMap<IpAddr, Arc<LocalResident>>,
+    remote: &BTreeMap<String, Arc<Residents>>,
+) -> NetworkResidents {
     let local = local
         .iter()
-        .map(|(address, local)| (address, &local.member));
-    let mut networks: NetworkMembers = local
+        .map(|(address, local)| (address, &local.resident));
+    let mut networks: NetworkResidents = local
         .clone()
-        .filter(|(_, member)| member.attached != member.networks)
-        .flat_map(|(_, member)| member.attached.names())
+        .filter(|(_, resident)| resident.attached != resident.networks)
+        .flat_map(|(_, resident)| resident.attached.names())
         .filter(|name| *name != DEFAULT)
         .map(|name| (name.to_owned(), BTreeSet::new()))
         .collect();
     if networks.is_empty() {
         return networks;
     }
-    let remote = remote.values().flat_map(|members| members.iter());
-    for (address, member) in local.chain(remote) {
-        for name in member.attached.names() {
+    let remote = remote.values().flat_map(|residents| residents.iter());
+    for (address, resident) in local.chain(remote) {
+        for name in resident.attached.names() {
             if let Some(addresses) = networks.get_mut(name) {
                 addresses.insert(*address);
             }
@@ -86,30 +86,30 @@ fn content(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::names::members::Member;
+    use crate::names::residents::Resident;
 
-    fn member(last: u8, attached: &str, networks: &str) -> (IpAddr, Member) {
-        let member = Member {
+    fn resident(last: u8, attached: &str, networks: &str) -> (IpAddr, Resident) {
+        let resident = Resident {
             attached: attached.parse().unwrap(),
             networks: networks.parse().unwrap(),
         };
-        ([10, 32, 0, last].into(), member)
+        ([10, 32, 0, last].into(), resident)
     }
 
     #[test]
     fn only_the_networks_of_local_containers_with_several_interfaces_are_listed() {
         let local = [
-            member(2, "shop", "shop,heddle"),
-            member(3, "heddle", "shop,heddle"),
-            member(4, "blog", "blog"),
+            resident(2, "shop", "shop,heddle"),
+            resident(3, "heddle", "shop,heddle"),
+            resident(4, "blog", "blog"),
         ];
-        let local = local.map(|(address, member)| {
+        let local = local.map(|(address, resident)| {
             let port = String::new();
-            (address, Arc::new(LocalMember { member, port }))
+            (address, Arc::new(LocalResident { resident, port }))
         });
         let remote = [
-            member(5, "shop", "shop,wiki"),
-            member(6, "wiki", "shop,wiki"),
+            resident(5, "shop", "shop,wiki"),
+            resident(6, "wiki", "shop,wiki"),
         ];
         let remote = [("n2".to_owned(), Arc::new(remote.into()))];
         assert_eq!(

@@ -26,7 +26,7 @@ use node_host::tables::NETWORKS_TABLE;
 use policy::isolation::{Isolation, NO_COMMON_NETWORK};
 
 pub(super) use self::one_way::FLOW_SETS;
-use crate::names::outputs::LocalMember;
+use crate::names::outputs::LocalResident;
 
 pub(super) const TABLE: Table = Table::new(Family::Bridge, NETWORKS_TABLE.name);
 /// Maps a port to the chain of its class.
@@ -53,18 +53,18 @@ const LINK_LOCAL: Ipv6Network =
     Ipv6Network::new_checked(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0), 64)
         .expect("a valid prefix length");
 
-/// The ports of the local members, by name.
+/// The ports of the local residents, by name.
 pub(super) type BridgePorts = BTreeMap<String, BridgePort>;
 
-/// A local member's bridge port.
+/// A local resident's bridge port.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct BridgePort {
-    /// One of the member's addresses.
+    /// One of the resident's addresses.
     pub address: IpAddr,
     /// The name of the chain for this port's class. The names of the class's sets start with it
     /// too.
     pub class: String,
-    pub local: Arc<LocalMember>,
+    pub local: Arc<LocalResident>,
 }
 
 /// Whether and how a port's container belongs to the default network.
@@ -99,9 +99,9 @@ impl BridgePort {
     }
 
     fn default_network(&self) -> DefaultNetwork {
-        if self.local.member.attached.contains(DEFAULT) {
+        if self.local.resident.attached.contains(DEFAULT) {
             DefaultNetwork::Attached
-        } else if self.local.member.networks.contains(DEFAULT) {
+        } else if self.local.resident.networks.contains(DEFAULT) {
             DefaultNetwork::OnOtherInterface
         } else {
             DefaultNetwork::Absent
@@ -163,7 +163,7 @@ struct PortElement<'a> {
 impl Segment {
     /// Asks the compiled rules which classes reach each other.
     pub fn new(ports: Arc<BridgePorts>, isolation: &Isolation) -> Self {
-        // The rules treat all members of a class alike, so one address stands for each class.
+        // The rules treat all residents of a class alike, so one address stands for each class.
         let examples: BTreeMap<&String, IpAddr> = ports
             .values()
             .map(|port| (&port.class, port.address))
@@ -190,14 +190,14 @@ impl Segment {
         }
         let lists = isolation.port_lists();
         for (name, port) in ports.iter() {
-            let member = &port.local.member;
+            let resident = &port.local.resident;
             let is_limited = |network: &&str| lists.contains_key(*network);
-            let clients = member
+            let clients = resident
                 .networks
                 .names()
                 .filter(is_limited)
                 .map(port_lists::clients);
-            let servers = member
+            let servers = resident
                 .attached
                 .names()
                 .filter(is_limited)
@@ -307,8 +307,8 @@ fn refuse(frames: Expr) -> Expr {
         .then(Expr::goto(REFUSE))
 }
 
-/// The rules for frames between bridge ports. The class chains accept the frames between members
-/// that may communicate. A port without a member counts as being in the default network.
+/// The rules for frames between bridge ports. The class chains accept the frames between residents
+/// that may communicate. A port without a resident counts as being in the default network.
 fn forward_rules() -> Vec<Expr> {
     vec![
         Expr::input_interface_vmap(CLASSES),

@@ -73,9 +73,9 @@ pub(super) fn fill(
     }
     compiled::add(transaction, rules, is_network_rule);
     for family in IpFamily::ALL {
-        transaction.add_set(member_set(family), Type::address(family));
+        transaction.add_set(resident_set(family), Type::address(family));
     }
-    change_addresses(transaction, Operation::Add, member_set, &rules.known);
+    change_addresses(transaction, Operation::Add, resident_set, &rules.known);
 
     // Evaluate every packet in the original direction, so that a rule change also ends existing
     // connections.
@@ -137,19 +137,19 @@ pub(super) fn update(transaction: &mut Transaction, changes: &Changes, rules: &R
     change_addresses(
         transaction,
         Operation::Delete,
-        member_set,
+        resident_set,
         &changes.removed_known,
     );
     change_addresses(
         transaction,
         Operation::Add,
-        member_set,
+        resident_set,
         &changes.added_known,
     );
 }
 
-/// The name of the set with the addresses of all members.
-fn member_set(family: IpFamily) -> &'static str {
+/// The name of the set with the addresses of all residents.
+fn resident_set(family: IpFamily) -> &'static str {
     family.choose("members4", "members6")
 }
 
@@ -181,11 +181,11 @@ fn add_query_rules(transaction: &mut Transaction, node: &FixedRuleInputs) {
 }
 
 /// Peers only know a host by its endpoints and overlay addresses. If the host connects to a remote
-/// member from any other address, such as a temporary IPv6 address, this rule translates the source
-/// to the VXLAN device's address.
+/// resident from any other address, such as a temporary IPv6 address, this rule translates the
+/// source to the VXLAN device's address.
 fn host_source_rule(pod_cidr: IpNetwork, endpoints: &[IpAddr]) -> Expr {
     let family = IpFamily::of(pod_cidr.ip());
-    let mut rule = Expr::destination_in_set(family, member_set(family))
+    let mut rule = Expr::destination_in_set(family, resident_set(family))
         .then(Expr::destination(pod_cidr, Op::NotEqual))
         .then(Expr::source(pod_cidr, Op::NotEqual));
     for &endpoint in endpoints {

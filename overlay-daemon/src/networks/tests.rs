@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cni::admission::{self, Admission};
-use cni::network_members;
+use cni::network_residents;
 use ipnetwork::IpNetwork;
 use names::{NodeTable, Origin, Record};
 use netlink::conntrack::Addresses;
@@ -30,8 +30,8 @@ use super::segment;
 use crate::core::{State, publish};
 use crate::membership::{Membership, OwnNode};
 use crate::names::directory::Directory;
-use crate::names::members::Member;
-use crate::names::outputs::{Acknowledged, LocalMember, LocalMembers};
+use crate::names::outputs::{Acknowledged, LocalResident, LocalResidents};
+use crate::names::residents::Resident;
 use crate::nft::ManagedTable;
 use crate::nft::fake::{FakeTable, Write};
 
@@ -39,9 +39,9 @@ use crate::nft::fake::{FakeTable, Write};
 const OWN_ADDRESS: [u8; 4] = [192, 0, 2, 1];
 const OUTSIDER: [u8; 4] = [198, 51, 100, 1];
 
-/// The last byte of a member's address, and its networks: `ATTACHED`, or `ATTACHED/ALL` if they
+/// The last byte of a resident's address, and its networks: `ATTACHED`, or `ATTACHED/ALL` if they
 /// differ.
-type MemberSpec = (u8, &'static str);
+type ResidentSpec = (u8, &'static str);
 
 #[derive(Clone)]
 struct FakeHost {
@@ -163,10 +163,10 @@ impl TestNode {
         node
     }
 
-    /// A running node with these members, whose first writes have been taken.
-    async fn running_with(members: &[MemberSpec]) -> Self {
+    /// A running node with these residents, whose first writes have been taken.
+    async fn running_with(residents: &[ResidentSpec]) -> Self {
         let node = Self::new();
-        node.set_local(members);
+        node.set_local(residents);
         node.start().await;
         node.host.writes();
         node
@@ -175,7 +175,7 @@ impl TestNode {
     /// A running node without containers. Its peer `n2` has 10.32.2.2 in the network `shop`.
     async fn running_with_peer() -> Self {
         let node = Self::new();
-        node.set_members_of(2, &[(2, "shop")]);
+        node.set_residents_of(2, &[(2, "shop")]);
         node.start().await;
         node.host.writes();
         node
@@ -197,32 +197,32 @@ impl TestNode {
         self.host.writes();
     }
 
-    fn set_local(&self, members: &[MemberSpec]) {
-        self.set_local_with_ports("veth", members);
+    fn set_local(&self, residents: &[ResidentSpec]) {
+        self.set_local_with_ports("veth", residents);
     }
 
     /// The name of each port is `prefix` and the last byte of the address.
-    fn set_local_with_ports(&self, prefix: &str, members: &[MemberSpec]) {
-        self.set_members_of(1, members);
+    fn set_local_with_ports(&self, prefix: &str, residents: &[ResidentSpec]) {
+        self.set_residents_of(1, residents);
         let mut local = BTreeMap::new();
-        for &(host, networks) in members {
-            let local_member = LocalMember {
-                member: member(networks),
+        for &(host, networks) in residents {
+            let local_resident = LocalResident {
+                resident: resident(networks),
                 port: format!("{prefix}{host}"),
             };
-            local.insert(ip(1, host), Arc::new(local_member));
+            local.insert(ip(1, host), Arc::new(local_resident));
         }
-        publish(&self.state.output(), LocalMembers(Some(Arc::new(local))));
+        publish(&self.state.output(), LocalResidents(Some(Arc::new(local))));
     }
 
-    fn set_members_of(&self, node: u8, members: &[MemberSpec]) {
+    fn set_residents_of(&self, node: u8, residents: &[ResidentSpec]) {
         let directory = self.state.shared::<Directory>();
-        directory.update(|content| content.insert(&format!("n{node}"), entry(node, members)));
+        directory.update(|content| content.insert(&format!("n{node}"), entry(node, residents)));
     }
 
-    /// `n2` confirms that it holds a table of `n1` with these members.
-    fn acknowledge(&self, members: &[MemberSpec]) {
-        let tables = BTreeMap::from([("n2".to_owned(), entry(1, members).table)]);
+    /// `n2` confirms that it holds a table of `n1` with these residents.
+    fn acknowledge(&self, residents: &[ResidentSpec]) {
+        let tables = BTreeMap::from([("n2".to_owned(), entry(1, residents).table)]);
         self.state.output().send_replace(Acknowledged(tables));
     }
 
@@ -283,20 +283,20 @@ fn cidr(node: u8) -> IpNetwork {
     IpNetwork::new(ip(node, 0), 24).unwrap()
 }
 
-fn member(networks: &str) -> Member {
+fn resident(networks: &str) -> Resident {
     let (attached, all) = networks.split_once('/').unwrap_or((networks, networks));
-    Member {
+    Resident {
         attached: attached.parse().unwrap(),
         networks: all.parse().unwrap(),
     }
 }
 
-fn entry(node: u8, members: &[MemberSpec]) -> NodeTable {
+fn entry(node: u8, residents: &[ResidentSpec]) -> NodeTable {
     let mut names = Vec::new();
-    for &(host, networks) in members {
-        let member = member(networks);
-        for network in member.networks.names() {
-            let is_attached = member.attached.contains(network);
+    for &(host, networks) in residents {
+        let resident = resident(networks);
+        for network in resident.networks.names() {
+            let is_attached = resident.attached.contains(network);
             let kind = if is_attached { "attached" } else { "sibling" };
             names.push((format!("-.{network}.-{kind}"), ip(node, host)));
         }
@@ -342,9 +342,9 @@ async fn settle() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cluster_without_members_has_no_tables() {
+async fn a_cluster_without_residents_has_no_tables() {
     let node = TestNode::new();
-    node.set_members_of(2, &[]);
+    node.set_residents_of(2, &[]);
     node.start().await;
     assert_eq!(node.admission_time(2, "heddle").await, 0);
     assert_eq!(node.refusal(ip(1, 2), ip(2, 2)).await, None);
@@ -373,24 +373,24 @@ async fn after_a_boot_the_rules_are_applied_before_the_loop_runs() {
 #[tokio::test(start_paused = true)]
 async fn patches_produce_the_same_table_as_a_replacement() {
     let node = TestNode::running_with(&[(2, "shop")]).await;
-    let steps: [&[MemberSpec]; 4] = [
+    let steps: [&[ResidentSpec]; 4] = [
         &[(2, "shop"), (3, "shop")],
         &[(2, "shop"), (3, "shop"), (4, "blog")],
         &[(2, "blog"), (4, "blog"), (5, "blog,heddle")],
         &[(4, "blog")],
     ];
-    for members in steps {
-        node.set_local(members);
+    for residents in steps {
+        node.set_local(residents);
         settle().await;
         assert_eq!(node.host.writes(), (vec![Write::Patch], vec![Write::Patch]));
-        let fresh = TestNode::running_with(members).await;
+        let fresh = TestNode::running_with(residents).await;
         assert_eq!(node.host.rules.content(), fresh.host.rules.content());
         assert_eq!(node.host.segment.content(), fresh.host.segment.content());
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn tables_and_ledger_are_removed_with_the_last_member() {
+async fn tables_and_ledger_are_removed_with_the_last_resident() {
     let node = TestNode::running_with(&[(2, "shop")]).await;
     assert_eq!(node.ledger_file().unwrap(), r#"{"10.32.1.2":[]}"#);
 
@@ -407,8 +407,8 @@ async fn tables_and_ledger_are_removed_with_the_last_member() {
 
 #[tokio::test(start_paused = true)]
 async fn bridge_ports_reach_only_ports_in_a_shared_network() {
-    let members = [(2, "shop"), (3, "shop"), (4, "blog"), (5, "wiki,heddle")];
-    let node = TestNode::running_with(&members).await;
+    let residents = [(2, "shop"), (3, "shop"), (4, "blog"), (5, "wiki,heddle")];
+    let node = TestNode::running_with(&residents).await;
     let hosts_in = |set: &str| -> Vec<u8> {
         (2..=5)
             .filter(|host| node.has_port(set, &format!("veth{host}")))
@@ -444,9 +444,9 @@ async fn another_port_with_the_same_address_changes_only_the_segment() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn members_of_peers_get_rules() {
+async fn residents_of_peers_get_rules() {
     let node = TestNode::running_with(&[(2, "shop")]).await;
-    node.set_members_of(2, &[(2, "shop"), (3, "blog")]);
+    node.set_residents_of(2, &[(2, "shop"), (3, "blog")]);
     settle().await;
     assert_eq!(node.host.rules.writes(), [Write::Patch]);
     assert_eq!(node.refusal(ip(1, 2), ip(2, 2)).await, None);
@@ -459,7 +459,7 @@ async fn members_of_peers_get_rules() {
         Some(NO_COMMON_NETWORK)
     );
 
-    node.set_members_of(2, &[(3, "blog,heddle")]);
+    node.set_residents_of(2, &[(3, "blog,heddle")]);
     settle().await;
     assert!(!node.has_rules_for(ip(2, 2)));
     assert_eq!(node.refusal(ip(1, 9), ip(2, 3)).await, None);
@@ -495,7 +495,7 @@ async fn a_failed_replacement_refuses_containers_and_is_repeated_after_a_second(
     assert!(node.problem().is_some());
     let verdict = node.admit(3, "shop").await;
     assert!(matches!(verdict, Err(Refusal::NoRules(_))), "{verdict:?}");
-    // The kernel still has the rules for the former member.
+    // The kernel still has the rules for the former resident.
     assert_eq!(
         node.ledger_file().unwrap(),
         r#"{"10.32.1.2":[],"10.32.1.3":[]}"#
@@ -562,7 +562,7 @@ async fn changed_underlay_address_replaces_the_fixed_rules() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn all_nodes_reach_the_members() {
+async fn all_nodes_reach_the_residents() {
     let node = TestNode::running_with(&[(2, "shop")]).await;
     let endpoint = IpAddr::from([192, 0, 2, 2]);
     assert_eq!(node.refusal(ip(1, 1), ip(1, 2)).await, None);
@@ -665,9 +665,9 @@ async fn a_peer_that_is_down_is_not_waited_for_and_is_forgotten_when_it_leaves()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_peer_without_members_needs_no_rule_until_it_acknowledges() {
+async fn a_peer_without_residents_needs_no_rule_until_it_acknowledges() {
     let node = TestNode::new();
-    node.set_members_of(2, &[]);
+    node.set_residents_of(2, &[]);
     node.start().await;
     node.set_local(&[(2, "shop")]);
     assert_eq!(node.admission_time(2, "shop").await, 300);
@@ -700,7 +700,7 @@ async fn the_file_keeps_the_acknowledgements_across_a_restart() {
     ] {
         let node = TestNode::new();
         fs::write(node.config.run_dir.join(admission::FILE), file).unwrap();
-        node.set_members_of(2, &[(2, "shop")]);
+        node.set_residents_of(2, &[(2, "shop")]);
         node.set_local(&[(2, "shop")]);
         node.start().await;
         assert_eq!(node.refusal(ip(1, 2), ip(2, 2)).await, expected, "{file}");
@@ -711,7 +711,7 @@ async fn the_file_keeps_the_acknowledgements_across_a_restart() {
 async fn inherited_rules_stay_for_two_seconds_while_a_peer_is_silent() {
     let node = TestNode::new();
     node.inherit_table();
-    node.set_members_of(2, &[(2, "shop")]);
+    node.set_residents_of(2, &[(2, "shop")]);
     node.start().await;
     wait(1998).await;
     assert!(node.host.rules.writes().is_empty());
@@ -720,17 +720,17 @@ async fn inherited_rules_stay_for_two_seconds_while_a_peer_is_silent() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn inherited_rules_are_deleted_when_the_peers_have_answered_without_members() {
+async fn inherited_rules_are_deleted_when_the_peers_have_answered_without_residents() {
     let node = TestNode::new();
     node.inherit_table();
-    node.set_members_of(2, &[]);
+    node.set_residents_of(2, &[]);
     node.start().await;
     assert!(node.host.rules.content().is_some());
     node.acknowledge(&[]);
     settle().await;
     assert_eq!(node.host.rules.content(), None);
 
-    publish(&node.state.output(), LocalMembers(None));
+    publish(&node.state.output(), LocalResidents(None));
     settle().await;
     assert_eq!(node.problem(), None, "no rule is left");
 }
@@ -740,7 +740,7 @@ async fn unreadable_leases_are_a_problem_only_with_rules() {
     let without_rules = TestNode::running_with(&[]).await;
     let with_rules = TestNode::running_with(&[(2, "shop")]).await;
     for node in [&without_rules, &with_rules] {
-        publish(&node.state.output(), LocalMembers(None));
+        publish(&node.state.output(), LocalResidents(None));
         let verdict = node.admit(9, "heddle").await;
         assert!(matches!(verdict, Err(Refusal::NoRules(_))), "{verdict:?}");
     }
@@ -754,7 +754,7 @@ async fn unreadable_leases_are_a_problem_only_with_rules() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn local_members_without_names_are_a_problem() {
+async fn local_residents_without_names_are_a_problem() {
     let mut node = TestNode::new();
     node.config.names = false;
     node.set_local(&[(2, "shop")]);
@@ -785,11 +785,11 @@ async fn other_networks_need_the_source_check_and_a_matching_lease() {
 #[tokio::test(start_paused = true)]
 async fn the_driver_learns_the_peers_of_a_container_with_several_interfaces() {
     let node = TestNode::running_with(&[(2, "shop/blog,shop")]).await;
-    node.set_members_of(2, &[(2, "shop")]);
+    node.set_residents_of(2, &[(2, "shop")]);
     settle().await;
-    let members = network_members::read(&node.config.run_dir).unwrap();
+    let residents = network_residents::read(&node.config.run_dir).unwrap();
     assert_eq!(
-        format!("{members:?}"),
+        format!("{residents:?}"),
         r#"{"-hosts": {10.32.1.0, 10.32.1.1, 10.32.2.0, 10.32.2.1}, "shop": {10.32.1.2, 10.32.2.2}}"#
     );
 }
@@ -797,7 +797,7 @@ async fn the_driver_learns_the_peers_of_a_container_with_several_interfaces() {
 #[tokio::test(start_paused = true)]
 async fn a_failed_write_of_the_peer_file_is_repeated() {
     let node = TestNode::new();
-    let file = node.config.run_dir.join(network_members::FILE);
+    let file = node.config.run_dir.join(network_residents::FILE);
     fs::create_dir(&file).unwrap();
     node.set_local(&[(2, "shop/blog,shop")]);
     node.start().await;

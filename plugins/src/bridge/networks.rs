@@ -10,7 +10,7 @@ use std::net::IpAddr;
 
 use cni::admission::{self, Admission};
 use cni::networks::{ARGUMENT, Networks};
-use cni::{AddResult, Call, Error, Result, network_members};
+use cni::{AddResult, Call, Error, Result, network_residents};
 use netlink::multihoming::{self, AdditionalInterface, PeerRoute, PeerRoutes};
 use netlink::netns::Netns;
 use netlink::{Handle, link};
@@ -46,9 +46,9 @@ pub fn requested(call: &Call, conf: &BridgeConf) -> Result<Networks> {
 /// interfaces.
 pub struct Additional {
     interface: AdditionalInterface,
-    /// Routes to the current members of this interface's networks. With these routes, the container
-    /// uses this interface's address as the source when it connects to a member. The members cannot
-    /// connect back to any of its other addresses.
+    /// Routes to the current residents of this interface's networks. With these routes, the
+    /// container uses this interface's address as the source when it connects to a resident. The
+    /// residents cannot connect back to any of its other addresses.
     peers: PeerRoutes,
 }
 
@@ -113,12 +113,12 @@ pub fn admit(
     if !earlier.is_empty()
         && let Some(directory) = socket.parent()
     {
-        // Ignore a read error. Without these routes the container still reaches the members, but
+        // Ignore a read error. Without these routes the container still reaches the residents, but
         // uses its first address as the source.
-        let members = network_members::read(directory).unwrap_or_default();
+        let residents = network_residents::read(directory).unwrap_or_default();
         for peer in networks
             .names()
-            .filter_map(|name| members.get(name))
+            .filter_map(|name| residents.get(name))
             .flatten()
         {
             let mut own = interface.addresses.iter();

@@ -327,11 +327,11 @@ impl DockerState {
             ["networks", id] => {
                 let network = self.networks.get(id)?;
                 let endpoints = network.endpoints.iter();
-                let members: BTreeMap<_, _> = endpoints
+                let connected: BTreeMap<_, _> = endpoints
                     .map(|(container, endpoint)| (container, json!({"EndpointID": endpoint.id})))
                     .collect();
                 Some(
-                    json!({"Id": id, "Name": id, "Driver": "heddle", "Internal": network.is_internal, "Containers": members}),
+                    json!({"Id": id, "Name": id, "Driver": "heddle", "Internal": network.is_internal, "Containers": connected}),
                 )
             }
             _ => None,

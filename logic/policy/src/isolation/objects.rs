@@ -1,6 +1,6 @@
-//! The pods and policies for the members of networks.
+//! The pods and policies for the residents of networks.
 //!
-//! Each [`Member`] becomes a pod whose labels say where it runs and which networks it is in.
+//! Each [`Resident`] becomes a pod whose labels say where it runs and which networks it is in.
 //! Policies in the `Admin` tier select pods by these labels. When a policy denies a connection, the
 //! policy's priority determines which reason is reported.
 //!
@@ -33,7 +33,7 @@ pub const NO_COMMON_NETWORK: &str = "no common network";
 pub const PORT_NOT_ALLOWED: &str = "port not allowed";
 /// Refusal reason for a client whose networks are all internal.
 pub const INTERNAL_NETWORK: &str = "internal network";
-/// Refusal reason for traffic blocked by [`Member::unaware_nodes`].
+/// Refusal reason for traffic blocked by [`Resident::unaware_nodes`].
 pub const UNACKNOWLEDGED: &str = "networks not acknowledged";
 
 // The fixed labels. Network and node labels contain a space, so they can't collide with these.
@@ -48,7 +48,7 @@ const WITH_UNAWARE_NODES: &str = "with-unaware-nodes";
 
 /// An address of a container that is in a non-default network.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Member {
+pub struct Resident {
     /// The container's networks, except for the default one.
     pub networks: Vec<String>,
     /// Whether the container is in the default network too.
@@ -58,7 +58,7 @@ pub struct Member {
     /// Whether the interface is in the default network too.
     pub is_attached_to_default: bool,
     /// The allowed ports of each network in `attached` that restricts its ports. Ignored unless the
-    /// member is local.
+    /// resident is local.
     pub ports: BTreeMap<String, PortList>,
     /// Whether all its networks are internal.
     pub is_internal: bool,
@@ -123,29 +123,29 @@ impl Peers {
     }
 }
 
-/// The pod that stands for a member. Its UID is the address.
-pub fn pod(address: IpAddr, member: &Member) -> Pod {
-    let place = if member.is_local { LOCAL } else { REMOTE };
-    let default = if member.is_in_default {
+/// The pod that stands for a resident. Its UID is the address.
+pub fn pod(address: IpAddr, resident: &Resident) -> Pod {
+    let place = if resident.is_local { LOCAL } else { REMOTE };
+    let default = if resident.is_in_default {
         WITH_DEFAULT
     } else {
         WITHOUT_DEFAULT
     };
-    let openness = if member.is_attached_to_default {
+    let openness = if resident.is_attached_to_default {
         OPEN
     } else {
         CLOSED
     };
     let mut keys = Vec::from([place, default, openness].map(str::to_owned));
-    if member.is_internal {
+    if resident.is_internal {
         keys.push(INTERNAL.to_owned());
     }
-    if !member.unaware_nodes.is_empty() {
+    if !resident.unaware_nodes.is_empty() {
         keys.push(WITH_UNAWARE_NODES.to_owned());
     }
-    keys.extend(member.networks.iter().map(|name| network_label(name)));
-    keys.extend(member.attached.iter().map(|name| attached_label(name)));
-    keys.extend(member.unaware_nodes.iter().map(|name| node_label(name)));
+    keys.extend(resident.networks.iter().map(|name| network_label(name)));
+    keys.extend(resident.attached.iter().map(|name| attached_label(name)));
+    keys.extend(resident.unaware_nodes.iter().map(|name| node_label(name)));
     let uid: Arc<str> = address.to_string().into();
     Pod {
         name: uid.clone(),
@@ -162,16 +162,20 @@ pub fn pod(address: IpAddr, member: &Member) -> Pod {
     }
 }
 
-/// The policies for the networks of the local members. The first matching policy decides, in the
+/// The policies for the networks of the local residents. The first matching policy decides, in the
 /// order of the priorities.
 pub fn policies<'a>(
     topology: &Topology,
-    members: impl Iterator<Item = &'a Member> + Clone,
+    residents: impl Iterator<Item = &'a Resident> + Clone,
 ) -> Vec<ClusterNetworkPolicy> {
-    let local = members.filter(|member| member.is_local);
-    let networks: BTreeSet<&String> = local.clone().flat_map(|member| &member.networks).collect();
+    let local = residents.filter(|resident| resident.is_local);
+    let networks: BTreeSet<&String> = local
+        .clone()
+        .flat_map(|resident| &resident.networks)
+        .collect();
     let lists = port_lists(local.clone());
-    let unaware_nodes: BTreeSet<&String> = local.flat_map(|member| &member.unaware_nodes).collect();
+    let unaware_nodes: BTreeSet<&String> =
+        local.flat_map(|resident| &resident.unaware_nodes).collect();
     let mut all = fixed_policies(&topology.cluster_cidrs);
     // Deny traffic between a closed address and the nodes that have not acknowledged the address's
     // networks.
@@ -223,11 +227,11 @@ pub fn policies<'a>(
     all
 }
 
-/// The allowed ports of each network that restricts its ports, according to the `local` members. If
-/// the members' lists for a network differ, only their intersection is allowed.
-pub fn port_lists<'a>(local: impl Iterator<Item = &'a Member>) -> BTreeMap<String, PortList> {
+/// The allowed ports of each network that restricts its ports, according to the `local` residents.
+/// If the residents' lists for a network differ, only their intersection is allowed.
+pub fn port_lists<'a>(local: impl Iterator<Item = &'a Resident>) -> BTreeMap<String, PortList> {
     let mut lists = BTreeMap::<String, PortList>::new();
-    for (network, list) in local.flat_map(|member| &member.ports) {
+    for (network, list) in local.flat_map(|resident| &resident.ports) {
         let common = lists.get(network).unwrap_or(list).intersection(list);
         lists.insert(network.clone(), common);
     }
@@ -254,7 +258,7 @@ fn protocol(range: &PortRange) -> ClusterProtocol {
     }
 }
 
-/// The policies that do not depend on the members.
+/// The policies that do not depend on the residents.
 fn fixed_policies(cluster_cidrs: &[IpNetwork]) -> Vec<ClusterNetworkPolicy> {
     let hosts = ClusterPeer {
         nodes: Some(LabelSelector::default()),
@@ -289,7 +293,7 @@ fn fixed_policies(cluster_cidrs: &[IpNetwork]) -> Vec<ClusterNetworkPolicy> {
             "Accept",
             Peers::both_directions(hosts),
         ),
-        // For traffic between a remote and a local member, the local member's chain decides.
+        // For traffic between a remote and a local resident, the local resident's chain decides.
         policy(
             Priority::CommonNetwork,
             "decided for the local end",
@@ -345,7 +349,7 @@ pub fn reason(policy: &ClusterNetworkPolicy) -> &'static str {
     }
 }
 
-/// Whether this is a per-network rule in a local member's chain. The other end's chain allows
+/// Whether this is a per-network rule in a local resident's chain. The other end's chain allows
 /// everything that such a rule allows, so the kernel doesn't need to evaluate that chain.
 pub fn is_network_rule(rule: &ChainRule) -> bool {
     let prefix = cluster_policy_name(&network_label(""));
@@ -362,7 +366,7 @@ fn attached_label(name: &str) -> String {
     format!("{} attached", network_label(name))
 }
 
-/// The label of a member whose networks the node `name` has not acknowledged.
+/// The label of a resident whose networks the node `name` has not acknowledged.
 fn node_label(name: &str) -> String {
     format!("{UNACKNOWLEDGED} by {name}")
 }

@@ -8,7 +8,7 @@ use proptest::prelude::*;
 
 use super::world::{NodeObject, Objects, PodOnNode};
 use crate::isolation::{
-    INTERNAL_NETWORK, Isolation, Member, NO_COMMON_NETWORK, Topology, UNACKNOWLEDGED,
+    INTERNAL_NETWORK, Isolation, NO_COMMON_NETWORK, Resident, Topology, UNACKNOWLEDGED,
     is_network_rule, objects,
 };
 use crate::{Decision, Direction, Labels};
@@ -47,8 +47,8 @@ fn any_address() -> impl Strategy<Value = u8> {
     (prop_oneof![1..16_u8, 1..3_u8], siblings).prop_map(|(own, siblings)| own | siblings << 4)
 }
 
-fn members(containers: &[u8]) -> BTreeMap<IpAddr, Member> {
-    let members = containers
+fn residents(containers: &[u8]) -> BTreeMap<IpAddr, Resident> {
+    let residents = containers
         .iter()
         .enumerate()
         .filter(|(_, bits)| of_container(**bits) != DEFAULT);
@@ -56,9 +56,9 @@ fn members(containers: &[u8]) -> BTreeMap<IpAddr, Member> {
         let others = [2, 4, 8].into_iter().filter(|bit| bits & bit != 0);
         others.map(|bit| bit.to_string()).collect()
     };
-    members
+    residents
         .map(|(number, &bits)| {
-            let member = Member {
+            let resident = Resident {
                 networks: names(of_container(bits)),
                 is_in_default: of_container(bits) & DEFAULT != 0,
                 attached: names(bits),
@@ -66,28 +66,28 @@ fn members(containers: &[u8]) -> BTreeMap<IpAddr, Member> {
                 is_attached_to_default: bits & DEFAULT != 0,
                 is_internal: of_container(bits) == INTERNAL,
                 is_local: number % 2 == 0,
-                ..Member::default()
+                ..Resident::default()
             };
-            (address(number), member)
+            (address(number), resident)
         })
         .collect()
 }
 
-fn update(isolation: &mut Isolation, members: BTreeMap<IpAddr, Member>) {
-    for address in members.keys().chain(&isolation.rules().known.clone()) {
-        isolation.set_member(*address, members.get(address).cloned());
+fn update(isolation: &mut Isolation, residents: BTreeMap<IpAddr, Resident>) {
+    for address in residents.keys().chain(&isolation.rules().known.clone()) {
+        isolation.set_resident(*address, residents.get(address).cloned());
     }
     isolation.take_changes(topology());
 }
 
-fn oracle(members: &BTreeMap<IpAddr, Member>) -> Objects {
-    let policies = objects::policies(&topology(), members.values()).into_iter();
-    let pods = members.iter().map(|(address, member)| {
+fn oracle(residents: &BTreeMap<IpAddr, Resident>) -> Objects {
+    let policies = objects::policies(&topology(), residents.values()).into_iter();
+    let pods = residents.iter().map(|(address, resident)| {
         (
             address.to_string(),
             PodOnNode {
                 node: 0,
-                pod: objects::pod(*address, member),
+                pod: objects::pod(*address, resident),
             },
         )
     });
@@ -126,8 +126,8 @@ proptest! {
     fn single_node_enforces_isolation_by_shared_networks(steps in prop::collection::vec(prop::array::uniform6(any_address()), 3)) {
         let mut isolation = Isolation::default();
         for containers in steps {
-            let oracle = oracle(&members(&containers));
-            update(&mut isolation, members(&containers));
+            let oracle = oracle(&residents(&containers));
+            update(&mut isolation, residents(&containers));
             let expect = |from, to, is_refused: bool, reason| {
                 assert_eq!(isolation.refusal(from, to), is_refused.then_some(reason), "{from} -> {to}");
                 assert_eq!(oracle.allow(from, to, None), !is_refused, "{from} -> {to}");
@@ -151,12 +151,12 @@ proptest! {
         containers in prop::array::uniform5(any_address()),
         unacknowledged in 0..5_usize,
     ) {
-        let mut members = members(&containers);
-        if let Some(member) = members.get_mut(&address(unacknowledged)).filter(|member| member.is_local) {
-            member.unaware_nodes.insert("n1".into());
+        let mut residents = residents(&containers);
+        if let Some(resident) = residents.get_mut(&address(unacknowledged)).filter(|resident| resident.is_local) {
+            resident.unaware_nodes.insert("n1".into());
         }
         let mut isolation = Isolation::default();
-        update(&mut isolation, members);
+        update(&mut isolation, residents);
         for (source, own) in containers.iter().enumerate() {
             for (destination, other) in containers.iter().enumerate() {
                 let (from, to) = (address(source), address(destination));
@@ -177,13 +177,13 @@ proptest! {
 
 #[test]
 fn new_address_is_closed_to_a_node_that_has_not_acknowledged_it() {
-    let (mut isolation, mut members) = (Isolation::default(), members(&[2, 2, 2]));
-    members
+    let (mut isolation, mut residents) = (Isolation::default(), residents(&[2, 2, 2]));
+    residents
         .get_mut(&address(0))
         .unwrap()
         .unaware_nodes
         .insert("n1".into());
-    update(&mut isolation, members);
+    update(&mut isolation, residents);
     assert_eq!(
         isolation.refusal(address(1), address(0)),
         Some(UNACKNOWLEDGED)
@@ -195,11 +195,11 @@ fn new_address_is_closed_to_a_node_that_has_not_acknowledged_it() {
 #[test]
 fn missing_acknowledgement_closes_neither_hosts_nor_the_default_network() {
     let mut isolation = Isolation::default();
-    let mut members = members(&[2, DEFAULT, 2 | DEFAULT]);
-    for member in members.values_mut() {
-        member.unaware_nodes.insert("n1".into());
+    let mut residents = residents(&[2, DEFAULT, 2 | DEFAULT]);
+    for resident in residents.values_mut() {
+        resident.unaware_nodes.insert("n1".into());
     }
-    update(&mut isolation, members);
+    update(&mut isolation, residents);
     for (one, other) in [(HOST.into(), address(0)), (address(1), address(2))] {
         assert_eq!(isolation.refusal(one, other), None);
         assert_eq!(isolation.refusal(other, one), None);
@@ -209,19 +209,19 @@ fn missing_acknowledgement_closes_neither_hosts_nor_the_default_network() {
 #[test]
 fn networks_of_other_nodes_add_no_chain_and_no_set() {
     let size = |networks: u16| {
-        let (mut isolation, mut members) = (Isolation::default(), members(&[2]));
-        members.extend((0..networks).map(|number| {
+        let (mut isolation, mut residents) = (Isolation::default(), residents(&[2]));
+        residents.extend((0..networks).map(|number| {
             let [high, low] = number.to_be_bytes();
             (
                 IpAddr::from([10, 33, high, low]),
-                Member {
+                Resident {
                     networks: vec![format!("n{number}")],
                     attached: vec![format!("n{number}")],
-                    ..Member::default()
+                    ..Resident::default()
                 },
             )
         }));
-        update(&mut isolation, members);
+        update(&mut isolation, residents);
         (isolation.rules().chains.len(), isolation.rules().sets.len())
     };
     assert_eq!(size(10), size(1000));

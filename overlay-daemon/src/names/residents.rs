@@ -31,7 +31,7 @@ const INTERNAL: &str = "-internal";
 const PORTS_SUFFIX: &str = ".-ports.-name";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Member {
+pub struct Resident {
     /// The networks that the address's interface is attached to, with their port lists. The
     /// address's names resolve in these networks.
     pub attached: Networks,
@@ -40,7 +40,7 @@ pub struct Member {
     pub networks: Networks,
 }
 
-pub type Members = BTreeMap<IpAddr, Member>;
+pub type Residents = BTreeMap<IpAddr, Resident>;
 
 /// What one record says about its address.
 pub(super) struct NetworkRecord<'a> {
@@ -49,12 +49,12 @@ pub(super) struct NetworkRecord<'a> {
     kind: &'a str,
 }
 
-/// The members among these leases. The leases of one container share their networks.
-pub(super) fn of_leases(leases: &BTreeMap<IpAddr, LeaseDetails>) -> Members {
+/// The residents among these leases. The leases of one container share their networks.
+pub(super) fn of_leases(leases: &BTreeMap<IpAddr, LeaseDetails>) -> Residents {
     let by_container = leases
         .iter()
         .into_group_map_by(|(_, details)| &details.container);
-    let mut members = Members::new();
+    let mut residents = Residents::new();
     for container_leases in by_container.into_values() {
         let networks: Networks = container_leases
             .iter()
@@ -71,21 +71,21 @@ pub(super) fn of_leases(leases: &BTreeMap<IpAddr, LeaseDetails>) -> Members {
                 .filter(|(name, _)| details.networks.contains(name))
                 .collect::<Networks>()
                 .with_ports(|name| details.networks.ports(name).cloned());
-            let member = Member {
+            let resident = Resident {
                 attached,
                 networks: networks.clone(),
             };
-            members.insert(*address, member);
+            residents.insert(*address, resident);
         }
     }
-    members
+    residents
 }
 
-/// The names of a member's records.
-pub(super) fn encode(member: &Member) -> Vec<String> {
+/// The names of a resident's records.
+pub(super) fn encode(resident: &Resident) -> Vec<String> {
     let mut names = Vec::new();
-    for (network, access) in member.networks.iter() {
-        let kind = if member.attached.contains(network) {
+    for (network, access) in resident.networks.iter() {
+        let kind = if resident.attached.contains(network) {
             ATTACHED
         } else {
             SIBLING
@@ -94,7 +94,7 @@ pub(super) fn encode(member: &Member) -> Vec<String> {
         if access == Access::Internal {
             names.push(format!("{ESSENTIAL}{network}.{INTERNAL}"));
         }
-        let ports = member.attached.ports(network);
+        let ports = resident.attached.ports(network);
         for range in ports.into_iter().flat_map(PortList::ranges) {
             let label = range.to_string().replace('/', "_");
             names.push(format!("{ESSENTIAL}{network}.{label}{PORTS_SUFFIX}"));
@@ -103,19 +103,19 @@ pub(super) fn encode(member: &Member) -> Vec<String> {
     names
 }
 
-/// The members that these records describe. Records of other kinds, such as names, are ignored.
-pub fn decode<'a>(records: impl Iterator<Item = Record<'a>>) -> Members {
+/// The residents that these records describe. Records of other kinds, such as names, are ignored.
+pub fn decode<'a>(records: impl Iterator<Item = Record<'a>>) -> Residents {
     let by_address = records
         .filter_map(|record| Some((record.address, parse(record.name)?)))
         .into_group_map();
     by_address
         .into_iter()
-        .map(|(address, records)| (address, decode_member(&records)))
+        .map(|(address, records)| (address, decode_resident(&records)))
         .collect()
 }
 
-/// The member that the records of one address describe.
-fn decode_member(records: &[NetworkRecord]) -> Member {
+/// The resident that the records of one address describe.
+fn decode_resident(records: &[NetworkRecord]) -> Resident {
     // `Networks` marks a network as internal if any of its entries is.
     let networks: Networks = records
         .iter()
@@ -139,7 +139,7 @@ fn decode_member(records: &[NetworkRecord]) -> Member {
         .filter(|(network, _)| is_attached(network))
         .collect::<Networks>()
         .with_ports(ports_of);
-    Member { attached, networks }
+    Resident { attached, networks }
 }
 
 /// Parses the name of a record. Returns `None` unless the name has one of the forms listed at the

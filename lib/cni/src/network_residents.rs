@@ -1,4 +1,4 @@
-//! The file in which the daemon lists the members of some networks. It has two uses:
+//! The file in which the daemon lists the residents of some networks. It has two uses:
 //!
 //! - The Docker driver adds routes to a container's peers.
 //! - If a container leaves a network while the daemon is stopped, the `bridge` plugin blocks the
@@ -17,25 +17,25 @@ pub const FILE: &str = "network-members.json";
 /// The key of the entry that lists the nodes' own addresses. No network can have this name.
 pub const HOSTS: &str = "-hosts";
 
-/// The member addresses, across all nodes, of each network that a local multi-interface container
+/// The resident addresses, across all nodes, of each network that a local multi-interface container
 /// is in. The default network is left out.
-pub type NetworkMembers = BTreeMap<String, BTreeSet<IpAddr>>;
+pub type NetworkResidents = BTreeMap<String, BTreeSet<IpAddr>>;
 
 /// Reads the file. A missing file has no networks.
 ///
 /// # Errors
 /// If the file cannot be read or is damaged.
-pub fn read(run_dir: &Path) -> io::Result<NetworkMembers> {
-    let members = files::read_json(&run_dir.join(FILE), Limit::Large)?;
-    Ok(members.unwrap_or_default())
+pub fn read(run_dir: &Path) -> io::Result<NetworkResidents> {
+    let residents = files::read_json(&run_dir.join(FILE), Limit::Large)?;
+    Ok(residents.unwrap_or_default())
 }
 
 /// Replaces the file, or removes it if there are no networks.
-pub fn write(run_dir: &Path, members: &NetworkMembers) -> io::Result<()> {
+pub fn write(run_dir: &Path, residents: &NetworkResidents) -> io::Result<()> {
     let path = run_dir.join(FILE);
-    if members.is_empty() {
+    if residents.is_empty() {
         return files::remove(&path);
     }
-    let bytes = serde_json::to_vec(members)?;
+    let bytes = serde_json::to_vec(residents)?;
     files::replace(&path, &bytes, 0o644, Durability::None)
 }
