@@ -4,13 +4,13 @@ pub use gossip::Arrival;
 pub use gossip::transit::is_private;
 use node_api::Problem;
 use node_api::config::{Config, Encryption, MembershipKind};
+use node_api::tunnels::EncryptionMode;
 
 pub use crate::core::Cleanup;
 pub use crate::daemon::cleanup::{CleanupError, check_cleanup, cleanup};
 pub use crate::daemon::free_ports::{check_ports, check_tunnel_port};
 pub use crate::daemon::reload::check_change_offline;
 pub use crate::dns::keep_sockets;
-pub use crate::fast_path::detach_abandoned_stubs;
 pub use crate::join::{
     Admission, AdmittedAs, CLUSTER_KEYS, Introduction, InvalidToken, Token, TunnelNeed,
     VpnToIssuer, find_public_address, preview_admission, request_admission, vpn_to_issuer,
@@ -40,7 +40,7 @@ pub fn check_membership_files(config: &Config) -> Result<(), Problem> {
 /// Creates the kernel objects that block unencrypted pod traffic. With `encryption = "required"`,
 /// also removes the multicast port, which would bypass them.
 pub fn block_unencrypted(config: &Config) -> Result<(), Problem> {
-    fail_closed::apply_at_start(config)?;
+    fail_closed::apply_at_start(config, EncryptionMode::stored(config))?;
     if config.encryption == Encryption::Required {
         multicast::remove()?;
     }

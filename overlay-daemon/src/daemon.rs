@@ -5,6 +5,7 @@ pub mod cleanup;
 #[cfg(test)]
 mod event_tests;
 pub(crate) mod free_ports;
+mod kept_config;
 mod lock;
 #[cfg(test)]
 mod metrics_tests;
@@ -12,16 +13,16 @@ mod paths;
 pub(crate) mod reload;
 mod service_manager;
 
-use std::path::Path;
-
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use node_api::config::Config;
 use node_api::{Problem, Severity};
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
 
+pub use self::kept_config::ConfigFile;
+use self::reload::{Hangups, NextConfig};
 use crate::core::events::{EventDetails, EventKind, EventLog};
-use crate::core::{Context, Error, Exit, Feature};
+use crate::core::{Context, Error, Exit, Feature, State};
 use crate::overlay::wireguard::demand;
 
 /// Caps the configuration warnings recorded as events, so that they don't push out other events.
@@ -53,30 +54,27 @@ pub(crate) const FEATURES: &[&dyn Feature] = &[
     &crate::api::Api,
 ];
 
-/// Runs the daemon until SIGTERM or SIGINT, or until a SIGHUP finds a changed configuration. The
-/// kernel objects, the conflist and the pod CIDR claim stay in place. After [`Exit::Reload`], the
-/// caller must re-execute the process.
+/// Runs the daemon until SIGTERM or SIGINT, or until it has to reload. The kernel objects, the
+/// conflist and the pod CIDR claim stay in place. After [`Exit::Reload`], the caller must
+/// re-execute the process.
 ///
-/// `load` parses the configuration from the given text, or from `file` if passed `None`.
+/// `config` is what `parse` has made of `file.text`.
 pub async fn run(
-    mut config: Config,
-    file: &Path,
-    load: impl Fn(Option<&str>) -> Result<Config, Problem>,
+    config: Config,
+    file: &ConfigFile,
+    parse: impl Fn(&str) -> Result<Config, Problem>,
 ) -> Result<Exit, Error> {
     set_resource_limits();
     paths::check_directories(&config)?;
     paths::check_credentials(&config)?;
     let _lock = lock::lock(&config)?;
-    demand::decide(&mut config);
-    let load_checked = |text: Option<&str>| -> Result<Config, Problem> {
-        let mut new = load(text)?;
-        // `has_automatic_tunnels` is decided at startup, not read from the file. Copy it, or the
-        // new configuration could differ from the running one although the file is unchanged.
-        new.has_automatic_tunnels = config.has_automatic_tunnels;
+    let parse_checked = |text: &str| -> Result<Config, Problem> {
+        let new = parse(text)?;
         paths::check_credentials(&new)?;
         Ok(new)
     };
-    let mut context = Context::new(config.clone(), FEATURES);
+    let state = State::with_encryption(&config, demand::decide(&config), FEATURES);
+    let mut context = Context::with_state(config.clone(), state.clone());
     crate::peers::start(&mut context);
     crate::kube::start(&mut context);
     for feature in FEATURES {
@@ -84,23 +82,26 @@ pub async fn run(
     }
     record_start(&context.config, &context.state.events());
     context.spawn_endless(service_manager::report_health(context.state.watch()));
-    let state = context.state.clone();
-    let reload = reload::requested(&config, file, load_checked, &state);
+    let mut hangups = Hangups::listen().map_err(signal_problem)?;
+    let reload = reload::requested(&config, file, parse_checked, &state, &mut hangups);
     let result = tokio::select! {
-        () = state.reload_requested() => Ok(Exit::Reload),
         problem = state.missing_producer() => Err(problem),
         problem = context.failure() => Err(problem),
-        result = termination() => result.map(|()| Exit::Stop).map_err(signal_problem),
-        result = reload => result.map(|()| Exit::Reload).map_err(signal_problem),
+        result = termination() => result.map(|()| None).map_err(signal_problem),
+        source = reload => Ok(Some(source)),
     };
-    // On an error, shut the features down first, and then return it.
-    context.exit(result.clone().unwrap_or(Exit::Stop)).await;
-    if result == Ok(Exit::Reload) {
-        // Otherwise a second SIGHUP could kill the new process before it installs its handler.
-        reload::block_signal();
-        service_manager::report_reload();
+    let Ok(Some(source)) = result else {
+        // On an error, shut the features down first, and then return it.
+        context.exit(Exit::Stop).await;
+        return Ok(result.map(|_| Exit::Stop)?);
+    };
+    context.exit(Exit::Reload).await;
+    hangups.pass_on().await;
+    if source == NextConfig::InForce {
+        file.keep_for_next_process();
     }
-    Ok(result?)
+    service_manager::report_reload();
+    Ok(Exit::Reload)
 }
 
 /// Disables core dumps and raises the open-file limit. Failure of either isn't fatal.

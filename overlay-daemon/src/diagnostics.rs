@@ -23,7 +23,10 @@ pub struct Diagnostics;
 impl Feature for Diagnostics {
     fn start(&self, context: &mut Context) -> Result<(), Error> {
         let state = context.state.clone();
-        let settings = OwnSettings(shared_settings::of(&context.config));
+        let settings = OwnSettings(shared_settings::of(
+            &context.config,
+            context.state.encryption(),
+        ));
         state.output().send_replace(settings);
         context.spawn_endless(path_query::run(context.config.clone(), state.clone()));
         context.spawn_endless(state.shared::<DropCounters>().run());

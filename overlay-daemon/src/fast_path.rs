@@ -80,7 +80,6 @@ use self::obstacles::ObstacleFinder;
 use self::programs::{Maps, Programs};
 pub use self::shared::SharedFlowTable;
 use self::shortcut_maps::{PeerCache, ShortcutMap};
-pub use self::stubs::detach_abandoned_stubs;
 use self::young::{Slots, Templates};
 use crate::core::produces;
 use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
@@ -163,7 +162,7 @@ pub enum PluginChain {
 /// status gives the reason.
 fn start(config: &Config, state: &State) -> Result<Availability, Problem> {
     let flow_table = state.shared::<SharedFlowTable>();
-    match Programs::load(config, &flow_table) {
+    match Programs::load(config, state.encryption(), &flow_table) {
         Ok((programs, maps)) => {
             start_threads(config, state, programs, maps)?;
             Ok(Availability::On)
@@ -212,13 +211,19 @@ fn start_threads(
 
     let publisher = Publisher(state.output());
     publisher.0.send_replace(Some(FastPathState::default()));
-    let links =
-        Links::new(config, state.watch(), programs, publisher.clone()).map_err(start_problem)?;
+    let links = Links::new(
+        config,
+        state.encryption(),
+        state.watch(),
+        programs,
+        publisher.clone(),
+    )
+    .map_err(start_problem)?;
 
     let slots = Slots::new(maps.slots).map_err(start_problem)?;
     let own_tables = state.tables().map(|table| table.name).collect();
-    let obstacles =
-        ObstacleFinder::new(config, own_tables, state.shared()).map_err(start_problem)?;
+    let obstacles = ObstacleFinder::new(config, state.encryption(), own_tables, state.shared())
+        .map_err(start_problem)?;
     let kernel = FastPathKernel::new(config, obstacles, maps.reports, shortcut, slots, flow_table)
         .map_err(start_problem)?;
     let connections = Connections::new(kernel, config.cluster_cidrs.clone(), publisher);

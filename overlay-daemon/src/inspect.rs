@@ -8,6 +8,8 @@ use ipnetwork::IpNetwork;
 use netlink::Handle;
 use node_api::Problem;
 use node_api::config::Config;
+use node_api::trust::Trust;
+use node_api::tunnels::EncryptionMode;
 use procfs::net::{TcpState, tcp, tcp6};
 
 pub use crate::egress::{
@@ -39,8 +41,12 @@ pub struct Uplink {
     pub vpn_ranges: Vec<IpNetwork>,
     /// Whether the daemon keeps the traffic between nodes inside that VPN.
     pub is_confined: bool,
-    /// Set if the MTU is too small for the cluster's IPv6 range.
+    pub trust: Trust,
+    /// Set if the MTU is too small for the cluster's IPv6 range, in the mode in which the daemon
+    /// would start.
     pub small_mtu: Option<Problem>,
+    /// Set if the MTU would be too small on an exposed node, whose pods get the tunnels' MTU.
+    pub small_tunnel_mtu: Option<Problem>,
 }
 
 impl Uplink {
@@ -56,12 +62,17 @@ impl Uplink {
 /// # Errors
 /// If there is no such interface, or if it has no usable address.
 pub fn uplink(handle: &mut Handle, config: &Config) -> Result<Uplink, Problem> {
-    let underlay = Underlay::find(handle, config)?;
+    let mut underlay = Underlay::find(handle, config)?;
+    let mode = EncryptionMode::at_start(config, &underlay.trust);
+    underlay.tunnels = mode.has_tunnels().then(Default::default);
+    let small_mtu = |mtu| underlay.small_mtu(mtu, &config.cluster_cidrs, config.membership);
     Ok(Uplink {
         is_vpn: underlay.vpn.is_some(),
         vpn_ranges: underlay.vpn.iter().flat_map(Vpn::ranges).collect(),
         is_confined: underlay.confinement.is_some(),
-        small_mtu: underlay.small_mtu(&config.cluster_cidrs, config.membership),
+        small_mtu: small_mtu(underlay.overlay_mtu()),
+        small_tunnel_mtu: small_mtu(underlay.tunnel_mtu()),
+        trust: underlay.trust,
         name: underlay.name,
         endpoints: underlay.endpoints,
     })

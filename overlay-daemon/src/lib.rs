@@ -57,4 +57,4 @@ mod system;
 pub mod testing;
 
 pub use self::core::Exit;
-pub use self::daemon::run;
+pub use self::daemon::{ConfigFile, run};

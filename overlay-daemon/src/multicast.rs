@@ -59,7 +59,7 @@ impl Feature for Multicast {
         if !context.config.multicast {
             match remove() {
                 // A leftover port would carry unencrypted frames.
-                Err(error) if context.config.has_tunnels() => {
+                Err(error) if context.state.encryption().has_tunnels() => {
                     return Err(Error::Host(error.into()));
                 }
                 Err(error) => warn!(%error, "cannot remove the port for multicast"),

@@ -48,7 +48,8 @@ pub struct Relays;
 
 impl Feature for Relays {
     fn start(&self, context: &mut Context) -> Result<(), Error> {
-        if context.config.relayed_port().is_some() {
+        let mode = context.state.encryption();
+        if mode.relayed_port(&context.config).is_some() {
             let event_loop = EventLoop::new(context.config.clone(), context.state.clone());
             context.spawn_endless(event_loop.run());
         }

@@ -8,6 +8,7 @@ use lab::overlay::CLUSTER;
 use lab::{Node, Random, Result, wait};
 use node_api::config::{Config, Encryption};
 use node_api::tunnel_keys::encode_key;
+use node_api::tunnels::EncryptionMode;
 use node_host::tables::ENCRYPTION_TABLE;
 use overlay_daemon::nft::Monitor;
 use overlay_daemon::testing::{fail_closed, load_key};
@@ -26,9 +27,9 @@ pub fn encryption_table_is_repaired() -> Result {
     let (report, drift) = mpsc::channel();
     let on_drift = move || _ = report.send(());
     let mut table = node.run(|| Monitor::default().manage(ENCRYPTION_TABLE, on_drift))?;
-    ensure!(node.run(|| fail_closed::apply_at_start(&config))?);
+    ensure!(node.run(|| fail_closed::apply_at_start(&config, EncryptionMode::Required))?);
     ensure!(
-        !fail_closed::apply_rules(&mut table, &config)?,
+        !fail_closed::apply_rules(&mut table, &config, EncryptionMode::Required)?,
         "an unchanged table was written"
     );
 
@@ -39,7 +40,10 @@ pub fn encryption_table_is_repaired() -> Result {
         drift
             .recv_timeout(wait::TIMEOUT)
             .with_context(|| format!("no drift after: {script}"))?;
-        ensure!(fail_closed::apply_rules(&mut table, &config)?, "{script}");
+        ensure!(
+            fail_closed::apply_rules(&mut table, &config, EncryptionMode::Required)?,
+            "{script}"
+        );
         assert_eq!(Listing::read(node.space(), name)?, before, "{script}");
     }
     Ok(())

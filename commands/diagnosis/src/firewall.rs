@@ -12,9 +12,10 @@ mod vpn;
 use base::Protocol;
 use feature_types::members::TRANSIT_PREFIX;
 use ipnetwork::IpNetwork;
-use node_api::config::{Config, Encryption, MembershipKind};
+use node_api::config::{Config, MembershipKind};
 use node_api::ports::{BFD, BGP};
 use node_api::status::{Peer, PeerState, PendingEncryption, RelayCause, Status};
+use node_api::tunnels::EncryptionMode;
 
 pub use self::blockades::{Blockade, blockades, blockades_in_use};
 pub use self::syntax::{UFW_COMMENT, UFW_RULES};
@@ -43,36 +44,39 @@ pub enum Opening {
     },
 }
 
-/// The packets that a node with this configuration must receive and forward.
-pub fn openings(config: &Config) -> Vec<Opening> {
+/// The packets that a node with this configuration and `mode` must receive and forward.
+pub fn openings(config: &Config, mode: EncryptionMode) -> Vec<Opening> {
     // If this node has a public address, hosts at other sites may connect to it, or use it as their
     // relay. The daemon then starts WireGuard on demand, but cannot change the firewall, so open
     // the WireGuard port in advance.
     let is_dialed = config.public_address.is_some() && config.tunnel_obstacle(true).is_none();
-    exact_openings(&Config {
-        has_automatic_tunnels: config.has_automatic_tunnels || is_dialed,
-        ..config.clone()
-    })
+    match mode {
+        EncryptionMode::Off if is_dialed => exact_openings(config, EncryptionMode::Preferred),
+        mode => exact_openings(config, mode),
+    }
 }
 
 /// The [`openings`] that the node needs in its current state. Only these are reported if the
 /// firewall blocks them.
-fn expected_openings(config: &Config, status: Option<&Status>) -> Vec<Opening> {
-    let mut config = config.clone();
-    if let Some(status) = status
-        && let Some(trust) = &status.trust
-    {
-        if status.encrypts_everything() {
-            // No peer sends unencrypted packets, so the VXLAN and probe ports may be closed.
-            config.encryption = Encryption::Required;
-        } else if trust.exposure.is_none() {
-            // If the tunnels started on demand, the WireGuard port is usually closed. The tunnels
-            // still work through a stateful firewall, because both ends send keepalives. So require
-            // the port only if a tunnel seems to be blocked.
-            config.has_automatic_tunnels = status.peers.values().any(has_blocked_tunnel);
+fn expected_openings(
+    config: &Config,
+    mode: EncryptionMode,
+    status: Option<&Status>,
+) -> Vec<Opening> {
+    let mode = match status {
+        // No peer sends unencrypted packets, so the VXLAN and probe ports may be closed.
+        Some(status) if status.trust.is_some() && status.encrypts_everything() => {
+            EncryptionMode::Required
         }
-    }
-    openings(&config)
+        // If the tunnels started on demand, the WireGuard port is usually closed. The tunnels still
+        // work through a stateful firewall, because both ends send keepalives. So require the port
+        // only if a tunnel seems to be blocked.
+        Some(status) if status.trust.iter().any(|trust| trust.exposure.is_none()) => {
+            EncryptionMode::new(config, status.peers.values().any(has_blocked_tunnel))
+        }
+        _ => mode,
+    };
+    openings(config, mode)
 }
 
 /// Whether the tunnel to this peer is failing in a way that a firewall could cause.
@@ -85,13 +89,13 @@ fn has_blocked_tunnel(peer: &Peer) -> bool {
 
 /// Like [`openings`], but does not open the WireGuard port in advance for tunnels that might start
 /// later.
-fn exact_openings(config: &Config) -> Vec<Opening> {
+fn exact_openings(config: &Config, mode: EncryptionMode) -> Vec<Opening> {
     let mut openings = Vec::new();
 
     // From the hosts of other nodes.
     openings.extend(open_ports(
         Protocol::Udp,
-        udp_ports_of_underlay(config),
+        udp_ports_of_underlay(config, mode),
         None,
     ));
     openings.extend(open_ports(
@@ -112,7 +116,7 @@ fn exact_openings(config: &Config) -> Vec<Opening> {
 
     let mut forwarded_ranges = config.cluster_cidrs.clone();
     // Relayed packets have addresses in the transit prefix.
-    if let Some(relayed) = config.relayed_port() {
+    if let Some(relayed) = mode.relayed_port(config) {
         let ports = vec![relayed, config.gossip_port, config.probe_port];
         openings.extend(open_ports(Protocol::Udp, ports, Some(TRANSIT_PREFIX)));
         forwarded_ranges.push(TRANSIT_PREFIX);
@@ -153,12 +157,12 @@ fn open_ports(protocol: Protocol, mut ports: Vec<u16>, from: Option<IpNetwork>) 
 }
 
 /// The UDP ports to which other nodes and BGP routers send.
-fn udp_ports_of_underlay(config: &Config) -> Vec<u16> {
-    let mut ports = Vec::from_iter(config.tunnel_port());
+fn udp_ports_of_underlay(config: &Config, mode: EncryptionMode) -> Vec<u16> {
+    let mut ports = Vec::from_iter(mode.tunnel_port(config));
     // Unless encryption is `"required"`, two nodes exchange unencrypted packets until their first
     // WireGuard handshake. So even a node that must encrypt to all peers needs these ports. The
     // `vxlan_source` guard drops packets from any other sender.
-    if config.encryption != Encryption::Required {
+    if mode != EncryptionMode::Required {
         ports.extend([config.vxlan_port, config.probe_port]);
     }
     if config.membership == MembershipKind::Gossip {
@@ -188,8 +192,8 @@ fn tcp_ports_of_underlay(config: &Config) -> Vec<u16> {
 #[cfg(test)]
 mod tests {
     use itertools::Itertools;
-    use node_api::config::{PublicAddress, Routing};
-    use node_api::status::{EncryptionMode, EncryptionState, PeerPath, TrustState, Tunnel};
+    use node_api::config::{Encryption, PublicAddress, Routing};
+    use node_api::status::{EncryptionState, PeerPath, TrustState, Tunnel};
 
     use super::*;
 
@@ -199,7 +203,9 @@ mod tests {
             ..Config::default()
         };
         change(&mut config);
-        openings(&config).iter().join("; ")
+        openings(&config, EncryptionMode::new(&config, false))
+            .iter()
+            .join("; ")
     }
 
     #[test]
@@ -216,19 +222,15 @@ mod tests {
 
     #[test]
     fn public_address_opens_the_firewall_for_tunnels_that_start_later() {
-        let with_tunnels = described(|config| config.has_automatic_tunnels = true);
-        assert!(with_tunnels.starts_with("UDP ports 7946, 7947, 7950, 8472;"));
         let public = described(|config| config.public_address = Some(PublicAddress::Auto));
-        assert_eq!(public, with_tunnels);
+        assert!(public.starts_with("UDP ports 7946, 7947, 7950, 8472;"));
+        assert!(public.ends_with(&format!("forwarding from and to {TRANSIT_PREFIX}")));
     }
 
     #[test]
     fn closed_ports_count_only_if_a_pair_may_need_them() {
         let udp_ports = |exposure: Option<&str>, path, state| {
-            let config = Config {
-                has_automatic_tunnels: true,
-                ..Config::default()
-            };
+            let config = Config::default();
             let peer = Peer {
                 state,
                 path,
@@ -252,7 +254,7 @@ mod tests {
                 peers: [("n2".to_owned(), peer)].into(),
                 ..Status::default()
             };
-            expected_openings(&config, Some(&status))[0].to_string()
+            expected_openings(&config, EncryptionMode::Preferred, Some(&status))[0].to_string()
         };
         use PeerPath::{Vxlan, Wireguard};
         use PeerState::{Established, Unreachable};

@@ -11,6 +11,7 @@ use netlink::Handle;
 use node_api::Problem;
 use node_api::config::{Config, ConfigText, EncryptionLevel, PublicAddress, SettingKey};
 use node_api::host::identity::StoredIdentity;
+use node_api::tunnels::EncryptionMode;
 use node_host::host_addresses;
 use overlay_daemon::commands::{CLUSTER_KEYS, VpnToIssuer};
 use overlay_daemon::inspect::{self, Uplink};
@@ -19,7 +20,7 @@ use toml::{Table, Value};
 use crate::launch::SetupOptions;
 use crate::settings::Settings;
 use crate::systemd::{has_unit, sets_variable};
-use crate::tunnels::{self, ENCRYPTION, TRUSTED_NETWORKS};
+use crate::tunnels::{ENCRYPTION, TRUSTED_NETWORKS};
 
 pub const PUBLIC_ADDRESS: &str = "public_address";
 pub const DIRECT_ACCESS: &str = "direct_access";
@@ -88,8 +89,8 @@ impl Draft {
     /// The configuration and the uplink that the host would have with the cluster settings in
     /// `values`.
     pub fn predict(&self, values: &Table) -> std::result::Result<(Config, Uplink), Problem> {
-        let mut config = self.text_with(values)?.parse(host_addresses)?;
-        let uplink = tunnels::anticipate(&mut config)?;
+        let config = self.text_with(values)?.parse(host_addresses)?;
+        let uplink = inspect::uplink(&mut Handle::new()?, &config)?;
         Ok((config, uplink))
     }
 
@@ -207,11 +208,14 @@ pub fn check_no_node_state(local: &Config, settings: &Settings) -> Result<()> {
 
 /// Fails if another program is using one of the daemon's ports. Otherwise, the daemon would bind
 /// the port first at the next boot, and break that program.
-pub async fn check_ports_free(config: &Config) -> std::result::Result<(), Problem> {
+pub async fn check_ports_free(
+    config: &Config,
+    mode: EncryptionMode,
+) -> std::result::Result<(), Problem> {
     if is_daemon_running(config).await {
         return Ok(());
     }
-    overlay_daemon::commands::check_ports(config)
+    overlay_daemon::commands::check_ports(config, mode)
 }
 
 /// Sets `public_address`. If `address` is `None`, any existing value is kept.

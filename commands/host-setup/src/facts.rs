@@ -8,6 +8,7 @@ use diagnosis::client;
 use itertools::Itertools;
 use netlink::Handle;
 use node_api::config::{Config, MembershipKind, PublicAddress, Routing};
+use node_api::names::TUNNEL;
 use node_api::state_files::UPGRADE;
 use node_api::status::EncryptionMode;
 use overlay_daemon::{commands, inspect};
@@ -15,8 +16,6 @@ use provision::facts::{Cluster, Daemon, Facts, Installed, MembershipState};
 
 use crate::settings::Settings;
 use crate::systemd::Unit;
-use crate::upgrade::outsiders;
-use crate::upgrade::tunnels::local_obstacle;
 use crate::{VERSION, draft, location, old_release, process, ranges};
 
 /// Each container runtime's name, and the program that we look for in `PATH` to detect it.
@@ -91,13 +90,38 @@ fn cluster(handle: &mut Handle, config: &Config) -> Result<Cluster> {
         standing,
         key_fingerprints: fingerprints.sorted().dedup().collect(),
         cidrs: config.cluster_cidrs.clone(),
-        encryption: EncryptionMode::of(config),
+        encryption: EncryptionMode::stored(config),
         tunnel_obstacle: local_obstacle(handle, config)?,
         multicast: config.multicast,
         native_routing: config.routing == Routing::Native,
         public_address: config.public_address.as_ref().map(ToString::to_string),
         hidden: config.public_address == Some(PublicAddress::Hidden),
     })
+}
+
+/// Checks whether a setting, a port in use or a small MTU would keep this node from starting
+/// WireGuard, and returns a description of the problem. It does not check whether the kernel
+/// supports WireGuard.
+fn local_obstacle(handle: &mut Handle, config: &Config) -> Result<Option<String>> {
+    if handle
+        .links()?
+        .iter()
+        .any(|link| link.name.starts_with(TUNNEL))
+    {
+        return Ok(None);
+    }
+    if let Some(setting) = config.tunnel_obstacle(true) {
+        return Ok(Some(setting.to_string()));
+    }
+    if let Err(problem) = commands::check_tunnel_port(config) {
+        return Ok(Some(format!(
+            "WireGuard {}: stop that program, or run `heddle config set wireguard_port PORT` on all nodes",
+            problem.cause
+        )));
+    }
+    let uplink = inspect::uplink(handle, config).ok();
+    let small_mtu = uplink.and_then(|uplink| uplink.small_tunnel_mtu);
+    Ok(small_mtu.map(|problem| format!("WireGuard has too little room on the {problem}")))
 }
 
 fn installed() -> Option<Installed> {
@@ -126,9 +150,8 @@ async fn daemon(config: &Config, installed: Option<&Installed>) -> Option<Daemon
     let status = api::status(config).await.unwrap_or_default();
     let process = client::daemon_process(&config.run_dir).await;
     let pending = status.pending_encryption();
-    let outsiders = outsiders::find(config, &status);
     Some(Daemon {
-        unlisted_clients: outsiders.map(|found| found.addresses).unwrap_or_default(),
+        unlisted_clients: Vec::new(),
         sha256: process.and_then(|process| {
             let binary = process::binary(process);
             match installed {

@@ -13,56 +13,36 @@ mod ufw;
 
 use cli_common::output::{Failure, Result, print};
 use diagnosis::api;
-use diagnosis::firewall::{Opening, blockades, blockades_in_use, openings, vpn_interfaces};
+use diagnosis::firewall::{blockades, blockades_in_use, openings, vpn_interfaces};
 use netlink::Handle;
 use node_api::config::Config;
 use node_api::status::Status;
+use node_api::tunnels::EncryptionMode;
 
-use crate::VERSION;
+use crate::tunnels::expected_mode;
 
 /// A callback that gets the firewall's name and a description of each new rule.
 type Report<'a> = &'a dyn Fn(&str, &str) -> Result<()>;
 
 /// Updates our rules in each active firewall, and prints the changes.
-pub async fn open(config: &Config) -> Result<()> {
-    open_and_report(config, &print_rule).await
+pub async fn open(config: &Config, mode: EncryptionMode) -> Result<()> {
+    open_and_report(config, mode, &print_rule).await
 }
 
 /// Like [`open`], but passes the new rules to `report`.
-pub async fn open_and_report(config: &Config, report: Report<'_>) -> Result<()> {
+pub async fn open_and_report(
+    config: &Config,
+    mode: EncryptionMode,
+    report: Report<'_>,
+) -> Result<()> {
     // Only a running daemon knows the node's CIDRs and its peers.
     let status = api::status(config).await.ok();
-    update(config, status.as_ref(), report)?;
-    let is_current = status.is_none_or(|it| it.version == VERSION);
-    if is_current && let Some(port) = retired_port(config, &openings(config)) {
-        ufw::close_udp_port(port).map_err(with_remedy)?;
-        firewalld::close_udp_port(port).map_err(with_remedy)?;
-    }
-    Ok(())
-}
-
-/// Opens the ports that other nodes connect to. It neither removes rules nor adds restrictive ones,
-/// so the firewall needs no changes if the upgrade is rolled back.
-pub fn open_before_upgrade(config: &Config, status: &Status) -> Result<()> {
-    let vpn = vpn_interfaces(&mut Handle::new()?, config, Some(status))?;
-    let mut ports = openings(config);
-    ports.retain(|opening| matches!(opening, Opening::Ports { from: None, .. }));
-    ufw::open(&ports, vpn.as_deref(), &print_rule).map_err(with_remedy)?;
-    firewalld::open(config, &ports, vpn.as_deref(), &print_rule).map_err(with_remedy)
-}
-
-/// Like [`open`], but leaves the [`retired_port`] open for the peers that are not upgraded yet.
-pub fn update_after_upgrade(config: &Config, status: &Status) -> Result<()> {
-    update(config, Some(status), &print_rule)
-}
-
-fn update(config: &Config, status: Option<&Status>, report: Report) -> Result<()> {
-    let vpn = vpn_interfaces(&mut Handle::new()?, config, status)?;
-    let own_cidrs = status.map(|it| &it.pod_cidrs[..]).unwrap_or_default();
-    let needed = openings(config);
+    let vpn = vpn_interfaces(&mut Handle::new()?, config, status.as_ref())?;
+    let own_cidrs = status.map(|it| it.pod_cidrs).unwrap_or_default();
+    let needed = openings(config, mode);
     ufw::open(&needed, vpn.as_deref(), report).map_err(with_remedy)?;
     ufw::close_unneeded_routes(&needed, vpn.as_deref()).map_err(with_remedy)?;
-    firewalld::restrict_trusted_zone(config, own_cidrs, report).map_err(with_remedy)?;
+    firewalld::restrict_trusted_zone(config, mode, &own_cidrs, report).map_err(with_remedy)?;
     firewalld::open(config, &needed, vpn.as_deref(), report).map_err(with_remedy)
 }
 
@@ -92,24 +72,15 @@ pub fn closed_firewall(config: &Config, status: Option<&Status>) -> Result<Optio
         return Ok(Some("firewalld"));
     }
     let vpn = vpn_interfaces(&mut Handle::new()?, config, status)?;
-    let is_closed = !found.is_empty() && ufw::lacks_rules(&openings(config), vpn.as_deref())?;
+    let needed = openings(config, EncryptionMode::stored(config));
+    let is_closed = !found.is_empty() && ufw::lacks_rules(&needed, vpn.as_deref())?;
     Ok(is_closed.then_some("ufw"))
-}
-
-/// The UDP port `wireguard_port + 1`, which the previous release used for WireGuard. Returns `None`
-/// if that port is also among the `needed` ports, and so must stay open.
-fn retired_port(config: &Config, needed: &[Opening]) -> Option<u16> {
-    let port = config.wireguard_port.checked_add(1)?;
-    let is_needed = needed
-        .iter()
-        .any(|opening| matches!(opening, Opening::Ports { ports, .. } if ports.contains(&port)));
-    (!is_needed).then_some(port)
 }
 
 /// Whether a configuration change requires different rules.
 pub fn needs_update(old: &Config, new: &Config) -> bool {
     // If the firewall cannot be inspected, return true, so that `open` runs and reports the error.
-    if openings(old) != openings(new) {
+    if openings(old, expected_mode(old)) != openings(new, expected_mode(new)) {
         // Setting `public_address` may add WireGuard's port. That is no reason to take over a
         // firewall that the administrator manages, so update it only if it has our rules.
         return old.public_address == new.public_address || has_rules().unwrap_or(true);
@@ -144,11 +115,8 @@ pub fn close(config: &Config) -> Result<Vec<String>> {
         closed.push("the rules in ufw".to_owned());
     }
     // Assume tunnels, because the node may have had them when the rules were written.
-    let with_tunnels = Config {
-        has_automatic_tunnels: true,
-        ..config.clone()
-    };
-    let had_firewalld_rules = firewalld::close(&openings(&with_tunnels))?;
+    let needed = openings(config, EncryptionMode::new(config, true));
+    let had_firewalld_rules = firewalld::close(&needed)?;
     if had_firewalld_rules {
         closed.push("the rules in firewalld".to_owned());
     }

@@ -10,6 +10,7 @@ use cli_common::output::{Failure, Result, print};
 use ipnetwork::IpNetwork;
 use netlink::Handle;
 use node_api::config::{Config, ConfigText, Encryption, MembershipKind, PublicAddress};
+use node_api::tunnels::EncryptionMode;
 use overlay_daemon::commands::resolve_reach;
 use overlay_daemon::inspect;
 use toml::Table;
@@ -118,16 +119,17 @@ impl Init {
                 "--public-address is {value}, but the other hosts must be able to connect to the first one: use its IP address or DNS name"
             )));
         }
-        let trust = tunnels::trust(&predicted, &uplink);
-        if let Some(cause) = trust.exposure {
-            tunnels::check_possible(&predicted, &trust, cause, tunnels::TRUST_AT_INIT)
+        let need = uplink.trust.tunnel_need([]);
+        if let Some(cause) = need {
+            tunnels::check_possible(&predicted, &uplink.trust, cause, tunnels::TRUST_BY_OPTION)
                 .map_err(Failure::configuration)?;
         }
         if let Some(problem) = uplink.small_mtu {
             return Err(Failure::configuration(problem));
         }
         let (text, config) = draft.complete(&values).map_err(Failure::configuration)?;
-        check_ports_free(&config).await?;
+        let mode = EncryptionMode::new(&config, need.is_some());
+        check_ports_free(&config, mode).await?;
         // Check that a DNS name in `public_address` resolves. We discard the address, so we pass no
         // preferred one.
         resolve_reach(&config, None)
@@ -135,7 +137,7 @@ impl Init {
             .map_err(Failure::configuration)?;
         Ok(NewConfig {
             text,
-            has_tunnels: config.has_tunnels(),
+            has_tunnels: mode.has_tunnels(),
         })
     }
 
@@ -196,7 +198,7 @@ fn describe_cluster(config: &Config, verbosity: Verbosity, summary: &mut Summary
         .map(|uplink| uplink.name.as_str());
     let is_exposed = uplink
         .as_ref()
-        .is_some_and(|uplink| !tunnels::trust(config, uplink).is_trusting());
+        .is_some_and(|uplink| !uplink.trust.is_trusting());
     summary.result.push(conditions(config, vpn, is_exposed));
     if config.public_address.is_none()
         && vpn.is_none()

@@ -13,6 +13,7 @@ use installer::platform::{DOCKER_SNAP, DOCKER_SNAP_REMEDY, MislabelledBinary, us
 use ipnetwork::IpNetwork;
 use node_api::config::{Config, ConfigText, PublicAddress};
 use node_api::status::Status;
+use node_api::tunnels::EncryptionMode;
 use overlay_daemon::commands::{Arrival, begin_installation, write_tunnel_marker};
 
 use crate::install::{self, Documents};
@@ -81,12 +82,12 @@ impl<'a> Launcher<'a> {
     }
 
     /// Adds the firewall rules that the configuration needs, unless `--no-firewall` is given.
-    pub async fn open_firewall(&self, config: &Config) -> Result<()> {
+    pub async fn open_firewall(&self, config: &Config, mode: EncryptionMode) -> Result<()> {
         if self.options.no_firewall {
             return Ok(());
         }
         if self.options.verbosity.verbose {
-            return firewall::open(config).await;
+            return firewall::open(config, mode).await;
         }
         let summarise = |firewall: &str, _rule: &str| {
             let was_reported = self.has_reported_firewall.replace(true);
@@ -97,7 +98,7 @@ impl<'a> Launcher<'a> {
                 "opened in {firewall}: Heddle's ports, and forwarding for containers"
             ))
         };
-        firewall::open_and_report(config, &summarise).await
+        firewall::open_and_report(config, mode, &summarise).await
     }
 
     /// Like [`Self::launch`], but also prints the summary.
@@ -139,7 +140,8 @@ impl<'a> Launcher<'a> {
             };
             begin_installation(&config, arrival)?;
         }
-        self.open_firewall(&config).await?;
+        self.open_firewall(&config, EncryptionMode::stored(&config))
+            .await?;
         if has_unit(settings) {
             systemctl(&["daemon-reload"])?;
             systemctl(&["enable", "heddle"])?;
@@ -159,7 +161,8 @@ impl<'a> Launcher<'a> {
         // Update the firewall before checking the outcome: the node may have received its CIDRs or
         // started tunnels, even if it reaches no peer yet.
         let config = settings.load()?;
-        self.open_firewall(&config).await?;
+        self.open_firewall(&config, EncryptionMode::stored(&config))
+            .await?;
         let (status, mut summary) = outcome?;
         if has_unit(settings) && installer::has_docker() {
             // systemd has started the driver together with the daemon.
@@ -213,7 +216,7 @@ fn manual_start(settings: &Settings, config: &Config) -> Vec<String> {
         "next: run `heddle daemon{option}` under this host's service manager"
     )];
     steps.extend(manual_driver_start(settings));
-    if config.has_tunnels() {
+    if EncryptionMode::stored(config).has_tunnels() {
         steps.push(format!(
             "at boot, run `heddle block-unencrypted{option}` once before the network comes up"
         ));

@@ -21,8 +21,8 @@
 //! - `process`, `systemd`, `service`: other processes, the units, and stopping the daemon
 //! - [`location`]: where the binaries are installed
 //! - `old_release`: refuses to replace an unsupported release under running containers
+//! - `tunnels`: whether this host can run WireGuard if it needs it
 //! - `firewall`: Heddle's rules in ufw and firewalld
-//! - `tunnels`: whether the daemon will run WireGuard, and whether it can
 //! - [`cleanup`]: removes what the daemon created
 //! - `install`: installs the binaries and units, through the `installer` crate
 //! - [`config`]: checks and changes the configuration
@@ -83,6 +83,6 @@ pub use launch::SetupOptions;
 pub use leave::Leave;
 pub use settings::{Settings, UNIT_CONFIG};
 pub use uninstall::Uninstall;
-pub use upgrade::{Upgrade, upgrade_warnings};
+pub use upgrade::Upgrade;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");

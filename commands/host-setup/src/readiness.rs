@@ -16,6 +16,7 @@ use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use node_api::config::{Config, MembershipKind};
 use node_api::status::{Peer, PeerState, Received, Status};
+use node_api::tunnels::EncryptionMode;
 use overlay_daemon::inspect::MIN_IPV6_MTU;
 use tokio::time::sleep;
 
@@ -193,7 +194,10 @@ fn blocked_port(config: &Config, peer: &Peer) -> Option<String> {
 /// open ports.
 fn needs_open_ports(config: &Config, status: &Status) -> bool {
     let trust = status.trust.as_ref();
-    config.relayed_port().is_none() || trust.is_some_and(|trust| trust.exposure.is_none())
+    let has_relays = EncryptionMode::stored(config)
+        .relayed_port(config)
+        .is_some();
+    !has_relays || trust.is_some_and(|trust| trust.exposure.is_none())
 }
 
 /// The chains in this host's firewall that refuse traffic that the node needs. If the rules cannot

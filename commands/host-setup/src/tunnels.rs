@@ -1,47 +1,61 @@
-//! Predicts whether this host's daemon will run WireGuard, and checks that it can.
+//! Checks that this host can run WireGuard if it needs it.
 
 use std::fmt::Display;
 
 use netlink::{Handle, features};
 use node_api::Problem;
 use node_api::config::{Config, Encryption};
-use node_api::trust::Trust;
+use node_api::status::Status;
+use node_api::trust::{PeerPosition, Trust};
+use node_api::tunnels::EncryptionMode;
 use overlay_daemon::commands::has_wireguard;
 use overlay_daemon::inspect::{self, Uplink};
 
 pub const ENCRYPTION: &str = "encryption";
 pub const TRUSTED_NETWORKS: &str = "trusted_networks";
 
-/// How to mark a network as trusted, worded for `init`, `join` and `config set` respectively.
-pub const TRUST_AT_INIT: &str = "pass --trusted-network CIDR";
+/// How to mark a network as trusted, worded for `init` and `upgrade`, for `join`, and for
+/// `config set`.
+pub const TRUST_BY_OPTION: &str = "pass --trusted-network CIDR";
 pub const TRUST_AT_JOIN: &str =
     "pass --trusted-network CIDR, and add it to \"trusted_networks\" on the other nodes";
 pub const TRUST_IN_FILE: &str = "add it to \"trusted_networks\"";
 
-pub fn trust(config: &Config, uplink: &Uplink) -> Trust {
-    Trust::new(config, &uplink.endpoints, &uplink.vpn_ranges)
+/// Where this host may send unencrypted packets. Without an uplink, only the settings count.
+pub fn trust(config: &Config) -> Trust {
+    uplink(config).map_or_else(|| Trust::of_settings(config), |uplink| uplink.trust)
 }
 
-/// Whether this host must encrypt the traffic to all peers. False if it has no uplink.
-pub fn is_exposed(config: &Config) -> bool {
-    let uplink = Handle::new()
-        .ok()
-        .and_then(|mut handle| inspect::uplink(&mut handle, config).ok());
-    uplink.is_some_and(|uplink| !trust(config, &uplink).is_trusting())
+/// The mode in which the daemon will start with this configuration.
+pub fn expected_mode(config: &Config) -> EncryptionMode {
+    EncryptionMode::at_start(config, &trust(config))
 }
 
-/// Predicts whether the daemon will start tunnels because this host is exposed, and sets
-/// `has_automatic_tunnels` if so. The daemon does that unless a setting rules out WireGuard.
-/// Returns the uplink as the daemon will see it, since its MTU depends on whether there are
-/// tunnels.
-pub fn anticipate(config: &mut Config) -> Result<Uplink, Problem> {
-    let mut handle = Handle::new()?;
-    let uplink = inspect::uplink(&mut handle, config)?;
-    if trust(config, &uplink).is_trusting() || config.tunnel_obstacle(false).is_some() {
-        return Ok(uplink);
-    }
-    config.has_automatic_tunnels = true;
-    inspect::uplink(&mut handle, config)
+/// `None` if there is no uplink. The daemon reports that problem itself.
+fn uplink(config: &Config) -> Option<Uplink> {
+    inspect::uplink(&mut Handle::new().ok()?, config).ok()
+}
+
+/// Returns whether this node needs WireGuard with `config`, and fails if it needs it but cannot
+/// start it. Without the `status` of a running daemon, the peers are unknown.
+pub fn check_need(
+    config: &Config,
+    status: Option<&Status>,
+    how_to_trust: &str,
+) -> Result<bool, Problem> {
+    let Some(Uplink {
+        trust, endpoints, ..
+    }) = uplink(config)
+    else {
+        return Ok(false);
+    };
+    let addresses = status.into_iter().flat_map(Status::peer_addresses);
+    let peers = addresses.map(|peer| PeerPosition::at(peer, &endpoints));
+    let Some(cause) = trust.tunnel_need(peers) else {
+        return Ok(false);
+    };
+    check_possible(config, &trust, cause, how_to_trust)?;
+    Ok(true)
 }
 
 /// Fails if this host cannot start WireGuard. The error message gives `cause` as the reason why
@@ -78,7 +92,7 @@ mod tests {
             ..Config::default()
         };
         let trust = Trust::new(&config, &["192.0.2.1".parse().unwrap()], &[]);
-        let refusal = check_possible(&config, &trust, trust.exposure.unwrap(), TRUST_AT_INIT);
+        let refusal = check_possible(&config, &trust, trust.exposure.unwrap(), TRUST_BY_OPTION);
         let text = refusal.unwrap_err().to_string();
         for part in ["192.0.2.1", "\"multicast\"", "--trusted-network CIDR"] {
             assert!(text.contains(part), "{text}");

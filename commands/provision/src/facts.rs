@@ -30,8 +30,7 @@ pub struct Facts {
     /// How often systemd has restarted the daemon after an exit; 0 once it has run for 30 seconds.
     #[serde(default)]
     pub recent_restarts: u32,
-    /// The installed container runtimes: docker, podman, nomad, containerd or cri-o. Missing
-    /// in the facts of the previous release.
+    /// The installed container runtimes: docker, podman, nomad, containerd or cri-o.
     pub runtimes: Option<Vec<String>>,
     /// Whether running containers are connected through Heddle.
     #[serde(default)]
@@ -155,8 +154,7 @@ pub struct Daemon {
     /// The peers whose traffic must be encrypted but is not yet, and what each pair is waiting for.
     #[serde(default)]
     pub pending_encryption: BTreeMap<String, PendingEncryption>,
-    /// The machines outside the cluster that have open connections to unpublished container ports,
-    /// although `direct_access` lists no network. An upgrade would lock them out.
+    /// Always empty. The field remains for the tools that read it.
     #[serde(default)]
     pub unlisted_clients: Vec<IpAddr>,
 }

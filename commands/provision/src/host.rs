@@ -15,7 +15,7 @@ use crate::findings::Finding;
 use crate::shell::{Reply, Shell, quote};
 use crate::terminal::report;
 use crate::upload::upload;
-use crate::{Binaries, Destination, Facts, Options, Setting, VERSION};
+use crate::{Binaries, Destination, Facts, Options, VERSION};
 
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// Prints the path of the installed `heddle`. Tries the unit's `ExecStart` first, which covers a
@@ -236,9 +236,7 @@ impl<'a> Host<'a> {
             .map(drop)
     }
 
-    /// Runs `heddle upgrade`. If `sets_networks` is true, also passes `--trusted-network`. The
-    /// previous release rejects the `trusted_networks` setting, so that setting cannot be stored
-    /// before the upgrade.
+    /// Runs `heddle upgrade`. If `sets_networks` is true, also passes `--trusted-network`.
     pub fn upgrade(&mut self, sets_networks: bool) -> Result<()> {
         let mut words = self.waiting("upgrade");
         if sets_networks {
@@ -277,24 +275,13 @@ impl<'a> Host<'a> {
         self.change(&words)
     }
 
-    /// Runs `heddle config set` or `unset`.
-    pub fn configure(&mut self, verb: &str, arguments: &[impl ToString]) -> Result<()> {
-        let mut words = vec!["config".to_owned(), verb.into(), "--on-all-hosts".into()];
+    /// Runs `heddle config set`.
+    pub fn set(&mut self, arguments: &[impl ToString]) -> Result<()> {
+        let mut words = vec!["config".to_owned(), "set".into(), "--on-all-hosts".into()];
         words.extend(self.options.description.firewall_option());
         words.push("--".into());
         words.extend(arguments.iter().map(ToString::to_string));
         self.change(&words)
-    }
-
-    /// Runs `heddle config set` with the binary at the path `installed`, which may be from the
-    /// previous release.
-    pub fn set_with(&mut self, installed: &str, setting: &Setting) -> Result<()> {
-        let mut words = vec!["config".to_owned(), "set".into()];
-        words.extend(self.options.description.firewall_option());
-        words.extend(["--".into(), setting.key.to_string(), setting.value.clone()]);
-        let reply = self.call(installed, &words, Kind::Change { input: "" })?;
-        report(self.name(), &reply.into_text(self.name())?);
-        Ok(())
     }
 
     pub fn create_networks(&mut self) -> Result<()> {

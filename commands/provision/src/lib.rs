@@ -22,7 +22,7 @@
 //! - `summary`, `diagnosis`, `findings`, `pending`: what a run prints at its end
 //! - `fleet`: connects to, locks and inspects all hosts
 //! - `survey`, `plan`: what is known about each host, and the steps derived from that knowledge
-//! - `tunnels`, `unlisted_clients`: checks that the plan shares with `heddle upgrade`
+//! - `tunnels`: which hosts will need WireGuard
 //! - `host`, `upload`, `lock`: the commands that run on a host
 //! - [`facts`], [`differences`]: what those commands print
 //! - `login`, `shell`, `connection`, `ssh`, `question`: logging in, becoming root, and timeouts
@@ -55,7 +55,6 @@ mod summary;
 mod survey;
 mod terminal;
 mod tunnels;
-mod unlisted_clients;
 mod upload;
 
 pub use binaries::Binaries;
@@ -66,7 +65,5 @@ pub use options::Options;
 pub use question::intercept_question;
 pub use run::run;
 pub use setting::Setting;
-pub use tunnels::MissingTunnels;
-pub use unlisted_clients::UnlistedClients;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");

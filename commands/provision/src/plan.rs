@@ -10,10 +10,9 @@ use node_api::release::{OLDEST_SUPPORTED, is_too_old};
 use node_api::status::EncryptionMode;
 
 use crate::facts::{Cluster, MembershipState};
-use crate::setting::DIRECT_ACCESS;
 use crate::survey::SurveyedHost;
 use crate::tunnels::{self, MissingTunnels};
-use crate::{Destination, Facts, Options, Setting, UnlistedClients, VERSION};
+use crate::{Destination, Facts, Options, VERSION};
 
 /// The maximum number of nodes that [`Refusal::Unlisted`] names.
 const LISTED_NODES: usize = 5;
@@ -39,13 +38,10 @@ pub enum Action {
     Repair,
     /// Applies `--set`.
     Configure,
-    /// Applies `--set direct_access=…` before the upgrade, using the previous release, so that the
-    /// new daemon admits those clients as soon as it starts.
-    SetAccess,
     /// Empties `trusted_networks`, so that each pair switches to WireGuard without packet loss.
     StartTunnels,
-    /// Sets `encryption = "required"` once all pairs use WireGuard, and restores
-    /// `trusted_networks`.
+    /// Sets `encryption = "required"` once all pairs use WireGuard. `trusted_networks` stays
+    /// empty: it has no effect any more, and an interrupted run could not restore it.
     RequireEncryption,
     /// Applies `--trusted-network` to a member, unless an upgrade has already applied it.
     Trust,
@@ -126,8 +122,6 @@ pub enum HostProblem {
     NoUplink,
     #[error(transparent)]
     Tunnels(MissingTunnels),
-    #[error(transparent)]
-    Clients(UnlistedClients),
     #[error("it uses all the usual private ranges: choose one for the containers with --cidr")]
     NoFreeRange,
     #[error(
@@ -136,21 +130,20 @@ pub enum HostProblem {
     RangeInUse(String),
 }
 
-/// Returns the steps in this order: setting `direct_access`, upgrades, repairs, other settings,
-/// cluster creation, joins, and network creation. The list may contain unnecessary steps: the run
-/// checks [`Action::is_needed`] just before each step.
+/// Returns the steps in this order: upgrades, repairs, settings, cluster creation, joins, and
+/// network creation. The list may contain unnecessary steps: the run checks [`Action::is_needed`]
+/// just before each step.
 pub fn plan(hosts: &[SurveyedHost], options: &Options) -> Result<Vec<Step>, Refusal> {
     if options.downgrade {
         return plan_downgrade(hosts);
     }
     for host in hosts {
-        host.blame(check_managed(host).and_then(|()| check_host(host, options)))?;
+        host.blame(check_managed(host).and_then(|()| check_host(host)))?;
     }
     check_single_cluster(hosts)?;
     let (members, others): (Vec<_>, Vec<_>) = (0..hosts.len()).partition(|i| hosts[*i].is_member());
 
-    let mut steps = Vec::from_iter(members.iter().map(|host| Action::SetAccess.on(*host)));
-    steps.extend(replacements(hosts, &members, Action::Upgrade));
+    let mut steps = replacements(hosts, &members, Action::Upgrade);
     steps.extend(members.iter().map(|host| Action::Repair.on(*host)));
     let mut actions = vec![Action::Configure];
     if options.encrypt {
@@ -193,7 +186,9 @@ pub fn plan(hosts: &[SurveyedHost], options: &Options) -> Result<Vec<Step>, Refu
         steps.push(Action::Configure.on(index));
     }
     steps.extend((0..hosts.len()).map(|host| Action::CreateNetworks.on(host)));
-    tunnels::check(hosts, first, options)?;
+    if let Some((host, missing)) = tunnels::find_missing(hosts, first, options) {
+        host.blame(Err(HostProblem::Tunnels(missing)))?;
+    }
     Ok(steps)
 }
 
@@ -265,7 +260,7 @@ fn check_managed(host: &SurveyedHost) -> Result<(), HostProblem> {
     Ok(())
 }
 
-fn check_host(host: &SurveyedHost, options: &Options) -> Result<(), HostProblem> {
+fn check_host(host: &SurveyedHost) -> Result<(), HostProblem> {
     let facts = &host.facts;
     if host.wanted_version != VERSION {
         return Err(HostProblem::OtherBinaries(host.wanted_version.clone()));
@@ -283,18 +278,6 @@ fn check_host(host: &SurveyedHost, options: &Options) -> Result<(), HostProblem>
         return Err(HostProblem::TooOld(old.to_owned()));
     }
     check_replaceable(host)?;
-    let clients = options.setting(DIRECT_ACCESS).and_then(Setting::networks);
-    let lists_clients = clients.is_some() && host.runs_previous_release();
-    if let Some((cluster, daemon)) = facts.cluster.as_ref().zip(facts.daemon.as_ref())
-        && !daemon.unlisted_clients.is_empty()
-        && !host.is_current()
-        && !lists_clients
-    {
-        return Err(HostProblem::Clients(UnlistedClients {
-            addresses: daemon.unlisted_clients.clone(),
-            cluster_cidrs: cluster.cidrs.clone(),
-        }));
-    }
     match facts.standing() {
         // The host may have been removed from the cluster on purpose, so don't add it back.
         Some(MembershipState::Ended) => Err(HostProblem::Removed),
@@ -446,10 +429,6 @@ impl Action {
             Self::Create | Self::Join { .. } | Self::Upgrade | Self::Downgrade => true,
             Self::Repair => !differences.all_repairs().is_empty(),
             Self::Configure => !differences.settings.is_empty(),
-            Self::SetAccess => {
-                let mut settings = differences.settings.iter();
-                host.runs_previous_release() && settings.any(|it| it.key == DIRECT_ACCESS)
-            }
             Self::StartTunnels => !host.requires_encryption() && !host.encrypts_everything(),
             Self::RequireEncryption => !host.requires_encryption(),
             Self::Trust => host.has_other_networks(options),

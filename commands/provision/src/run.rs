@@ -1,16 +1,14 @@
 //! Carries out a run, from the first connection to the summary.
 
-use std::collections::BTreeMap;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use cli_common::output::{Failure, Result, exit_code, print_error};
-use ipnetwork::IpNetwork;
 use itertools::Itertools;
 
 use crate::fleet::{Fleet, HostFailure, INSPECT};
 use crate::plan::{Action, Step, check_all_listed, plan};
-use crate::setting::{DIRECT_ACCESS, TRUSTED_NETWORKS};
+use crate::setting::TRUSTED_NETWORKS;
 use crate::survey::SurveyedHost;
 use crate::terminal::report;
 use crate::{Binaries, Options, diagnosis, pending, summary};
@@ -24,8 +22,6 @@ type Outcome = std::result::Result<(), HostFailure>;
 struct Run<'a> {
     fleet: Fleet<'a>,
     done: Vec<Step>,
-    /// The `trusted_networks` that each host had before [`Action::StartTunnels`].
-    former_trust: BTreeMap<usize, Option<Vec<IpNetwork>>>,
 }
 
 /// Provisions the hosts. The exit code is 0 if all hosts end up in the requested state, reach each
@@ -48,13 +44,10 @@ pub fn run(options: &Options, binaries: &[Binaries]) -> Result {
     let mut run = Run {
         fleet,
         done: Vec::new(),
-        former_trust: BTreeMap::new(),
     };
     let outcome = steps.iter().try_for_each(|step| run.apply(*step));
     let stop = outcome.and_then(|()| run.verify()).err();
-    let Run {
-        mut fleet, done, ..
-    } = run;
+    let Run { mut fleet, done } = run;
     let failed = stop.as_ref().map(|stop| stop.host);
     summary::print_result(&fleet.surveys, &needed_steps(&fleet, &steps), &done, failed)?;
     let patience = if done.is_empty() || stop.is_some() {
@@ -199,31 +192,18 @@ impl Run<'_> {
             Action::Configure => {
                 let changed = summary::changed_settings(survey, options);
                 let pairs = changed.flat_map(|(it, _)| [it.key.to_string(), it.value.clone()]);
-                host.configure("set", &pairs.collect_vec())
+                host.set(&pairs.collect_vec())
             }
-            Action::SetAccess => match (&survey.facts.installed, options.setting(DIRECT_ACCESS)) {
-                (Some(installed), Some(setting)) => host.set_with(&installed.path, setting),
-                _ => Ok(()),
-            },
             Action::StartTunnels => {
-                let former = survey.facts.trusted_networks.clone();
-                if let Some(list) = &former {
+                if let Some(list) = &survey.facts.trusted_networks {
                     let list = list.iter().join(",");
-                    report(&survey.name, &format!("{TRUSTED_NETWORKS} was [{list}]"));
+                    let note =
+                        format!("{TRUSTED_NETWORKS} was [{list}], and stays empty from now on");
+                    report(&survey.name, &note);
                 }
-                self.former_trust.insert(index, former);
-                host.configure("set", &[TRUSTED_NETWORKS, "[]"])
+                host.set(&[TRUSTED_NETWORKS, "[]"])
             }
-            Action::RequireEncryption => {
-                host.configure("set", &["encryption", "required"])?;
-                match self.former_trust.remove(&index) {
-                    Some(Some(list)) => {
-                        host.configure("set", &[TRUSTED_NETWORKS, &list.iter().join(",")])
-                    }
-                    Some(None) => host.configure("unset", &[TRUSTED_NETWORKS]),
-                    None => Ok(()),
-                }
-            }
+            Action::RequireEncryption => host.set(&["encryption", "required"]),
             Action::CreateNetworks => host.create_networks(),
         }
     }

@@ -8,7 +8,6 @@ use cli_common::output::{Failure, Result};
 use ipnetwork::IpNetwork;
 use node_api::config::SettingKey;
 
-pub(crate) const DIRECT_ACCESS: &str = "direct_access";
 pub(crate) const TRUSTED_NETWORKS: &str = "trusted_networks";
 
 /// A `KEY=VALUE` argument. The value has the same syntax as in `heddle config set`.

@@ -18,10 +18,6 @@ pub fn activity(action: Action) -> (&'static str, &'static str) {
         Action::Downgrade => ("downgrading", "downgrade"),
         Action::Repair => ("repairing", "repair it"),
         Action::Configure => ("changing the settings", "change the settings"),
-        Action::SetAccess => (
-            "setting direct_access",
-            "set direct_access before the upgrade",
-        ),
         Action::StartTunnels => ("starting WireGuard", "start WireGuard"),
         Action::RequireEncryption => ("requiring encryption", "require encryption"),
         Action::Trust => (

@@ -2,7 +2,6 @@
 
 use std::net::IpAddr;
 
-use node_api::release::is_too_old;
 use node_api::status::EncryptionMode;
 
 use crate::differences::Differences;
@@ -56,15 +55,6 @@ impl SurveyedHost {
         installed
             .filter_map(|files| files.version.as_deref())
             .chain(running)
-    }
-
-    /// Whether the daemon is from an older but still supported release, and the installed binary
-    /// works, so that `heddle config set` can be used before the upgrade.
-    pub fn runs_previous_release(&self) -> bool {
-        let mut daemon = self.facts.daemon.iter();
-        daemon.any(|daemon| installer::is_newer(&self.wanted_version, &daemon.version))
-            && self.facts.installed.iter().any(|it| it.version.is_some())
-            && !self.versions().any(is_too_old)
     }
 
     pub fn is_member(&self) -> bool {

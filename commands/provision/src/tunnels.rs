@@ -1,5 +1,5 @@
-//! Predicts which hosts will need WireGuard after a run, and refuses the run if WireGuard cannot
-//! start on one of them.
+//! Predicts which hosts will need WireGuard after a run, and finds those on which it cannot
+//! start.
 //!
 //! The prediction is incomplete:
 //! - It skips hosts that may join through the issuer's VPN.
@@ -10,11 +10,10 @@
 use std::fmt;
 use std::net::IpAddr;
 
-use node_api::config::{Config, Encryption, PublicAddress, Routing};
+use node_api::config::{Config, Encryption, ExposingSetting, PublicAddress, Routing};
 use node_api::status::EncryptionMode;
-use node_api::trust::{EncryptionCause, Trust};
+use node_api::trust::{EncryptionCause, PeerPosition, Trust};
 
-use crate::plan::{HostProblem, Refusal};
 use crate::survey::SurveyedHost;
 use crate::{Facts, Options};
 
@@ -28,28 +27,6 @@ pub struct MissingTunnels {
     obstacle: String,
 }
 
-impl MissingTunnels {
-    /// Checks that a node can start WireGuard. `cause` is the reason why the node must encrypt, and
-    /// `local_obstacle` is the value of [`crate::facts::Cluster::tunnel_obstacle`].
-    ///
-    /// # Errors
-    /// If the node cannot start WireGuard. The error names the first obstacle.
-    pub fn check(
-        cause: EncryptionCause,
-        config: &Config,
-        trust: &Trust,
-        has_wireguard: bool,
-        local_obstacle: Option<String>,
-    ) -> Result<(), Self> {
-        let obstacle = match config.tunnel_obstacle(trust.is_trusting()) {
-            Some(setting) => Some(setting.to_string()),
-            None if !has_wireguard => Some(NO_WIREGUARD.to_owned()),
-            None => local_obstacle,
-        };
-        obstacle.map_or(Ok(()), |obstacle| Err(Self { cause, obstacle }))
-    }
-}
-
 impl fmt::Display for MissingTunnels {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
         let Self { cause, obstacle } = self;
@@ -57,7 +34,10 @@ impl fmt::Display for MissingTunnels {
             f,
             "the traffic must be encrypted because {cause}, but {obstacle}"
         )?;
-        if matches!(cause, EncryptionCause::Required | EncryptionCause::Hidden) {
+        if matches!(
+            cause,
+            EncryptionCause::Setting(ExposingSetting::Required | ExposingSetting::Hidden)
+        ) {
             return Ok(());
         }
         f.write_str(
@@ -73,13 +53,13 @@ struct PlannedNode<'a> {
     trust: Trust,
 }
 
-/// Fails if a listed host will need WireGuard but cannot start it. Joining hosts inherit their
+/// Finds a listed host that will need WireGuard but cannot start it. Joining hosts inherit their
 /// settings from `issuer`, which is an existing member or the host that will create the cluster.
-pub(crate) fn check(
-    hosts: &[SurveyedHost],
+pub(crate) fn find_missing<'a>(
+    hosts: &'a [SurveyedHost],
     issuer: &SurveyedHost,
     options: &Options,
-) -> Result<(), Refusal> {
+) -> Option<(&'a SurveyedHost, MissingTunnels)> {
     // If the issuer's uplink is a VPN, `heddle join` may select that VPN as a new host's uplink
     // too. The facts of such a host lack its VPN address, so skip the host.
     let is_predictable = |host: &&SurveyedHost| {
@@ -93,18 +73,11 @@ pub(crate) fn check(
         .filter(is_predictable)
         .map(|host| PlannedNode::new(host, &issuer.facts, options))
         .collect();
-    for node in &nodes {
-        let Some(cause) = node.encryption_cause(&nodes, &issuer.facts) else {
-            continue;
-        };
-        let facts = &node.host.facts;
-        let cluster = facts.cluster.as_ref();
-        let obstacle = cluster.and_then(|cluster| cluster.tunnel_obstacle.clone());
-        let result =
-            MissingTunnels::check(cause, &node.config, &node.trust, facts.wireguard, obstacle);
-        node.host.blame(result.map_err(HostProblem::Tunnels))?;
-    }
-    Ok(())
+    nodes.iter().find_map(|node| {
+        let cause = node.tunnel_need(&nodes, &issuer.facts)?;
+        let obstacle = node.obstacle()?;
+        Some((node.host, MissingTunnels { cause, obstacle }))
+    })
 }
 
 /// Whether the host is exposed with the settings that it has before the run.
@@ -152,7 +125,7 @@ impl<'a> PlannedNode<'a> {
     }
 
     /// Why this node needs tunnels, if it does. `nodes` includes `self`.
-    fn encryption_cause(&self, nodes: &[Self], issuer: &Facts) -> Option<EncryptionCause> {
+    fn tunnel_need(&self, nodes: &[Self], issuer: &Facts) -> Option<EncryptionCause> {
         let facts = &self.host.facts;
         let others = nodes
             .iter()
@@ -167,11 +140,23 @@ impl<'a> PlannedNode<'a> {
         // A host that needs a detour to the issuer is at another site. Every node must exchange
         // traffic with that site, so treat the detour as a peer address of every node.
         let detours = nodes.iter().filter_map(|node| node.host.detour);
-        let peers = listed.chain(in_use.copied()).chain(detours);
-        let has_exposed_peer = others.clone().any(|other| !other.trust.is_trusting());
-        self.trust
-            .cause_among(&facts.addresses, peers)
-            .or(has_exposed_peer.then_some(EncryptionCause::PeerIsExposed))
+        let addresses = listed.chain(in_use.copied()).chain(detours);
+        let by_address = addresses.map(|peer| PeerPosition::at(peer, &facts.addresses));
+        let by_trust = others.map(|other| PeerPosition {
+            addresses: None,
+            is_exposed: !other.trust.is_trusting(),
+        });
+        self.trust.tunnel_need(by_address.chain(by_trust))
+    }
+
+    /// The first thing that keeps this node from starting WireGuard.
+    fn obstacle(&self) -> Option<String> {
+        let facts = &self.host.facts;
+        match self.config.tunnel_obstacle(self.trust.is_trusting()) {
+            Some(setting) => Some(setting.to_string()),
+            None if !facts.wireguard => Some(NO_WIREGUARD.to_owned()),
+            None => facts.cluster.as_ref()?.tunnel_obstacle.clone(),
+        }
     }
 }
 

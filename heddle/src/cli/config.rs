@@ -115,12 +115,7 @@ fn get(key: &SettingKey, settings: &Settings) -> Result {
 /// `heddle config check`: prints the effective configuration, and the verdict as its last line. The
 /// verdict is a comment, so that the output is TOML.
 async fn check(config: &Config, path: &Path) -> Result {
-    let mut warnings = validate(config, path)
-        .await?
-        .iter()
-        .map(ToString::to_string)
-        .collect_vec();
-    warnings.extend(host_setup::upgrade_warnings(config).await);
+    let warnings = validate(config, path).await?;
     print(&config.to_toml()?)?;
     for warning in &warnings {
         print_error(&format!("warning: {warning}"));

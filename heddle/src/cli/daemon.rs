@@ -1,4 +1,4 @@
-//! `heddle daemon`: starts the daemon, and restarts it on SIGHUP.
+//! `heddle daemon`: starts the daemon, and executes it again for a reload.
 
 use std::env;
 use std::os::unix::process::CommandExt;
@@ -7,23 +7,17 @@ use std::process::{Command, ExitCode};
 
 use cli_common::output::{Failure, Result};
 use node_api::config::Config;
-use node_api::host::access;
 use node_host::host_addresses;
-use overlay_daemon::Exit;
+use overlay_daemon::{ConfigFile, Exit};
 
 use super::{Settings, log};
 
 pub async fn run(settings: &Settings) -> Result {
-    let load = |text: Option<&str>| {
-        access::check_configuration(&settings.config)?;
-        match text {
-            Some(text) => Config::load_text(text, &settings.config, settings, host_addresses),
-            None => Config::load(&settings.config, settings, host_addresses),
-        }
-    };
-    let config = load(None).map_err(Failure::configuration)?;
+    let parse = |text: &str| Config::load_text(text, &settings.config, settings, host_addresses);
+    let file = ConfigFile::open(&settings.config).map_err(Failure::configuration)?;
+    let config = parse(&file.text).map_err(Failure::configuration)?;
     log::start(config.log_format);
-    match overlay_daemon::run(config, &settings.config, load).await {
+    match overlay_daemon::run(config, &file, parse).await {
         Ok(Exit::Stop) => Ok(ExitCode::SUCCESS),
         Ok(Exit::Reload) => Err(execute_again()),
         Err(error) => Err(Failure::fatal(error)),
@@ -44,5 +38,5 @@ fn execute_again() -> Failure {
     )]
     let mut command = Command::new(program);
     let error = command.args(env::args_os().skip(1)).exec();
-    Failure::new(format!("cannot restart after SIGHUP: {error}"))
+    Failure::new(format!("cannot restart for the reload: {error}"))
 }

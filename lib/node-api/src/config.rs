@@ -44,7 +44,7 @@ use std::path::{Path, PathBuf};
 pub use chained_plugins::{ChainedPlugin, MANAGED_PLUGINS};
 use cni::files;
 pub use condition::{Condition, ValueTest};
-pub use encryption::{Encryption, EncryptionLevel, TunnelObstacle};
+pub use encryption::{Encryption, EncryptionLevel, ExposingSetting, TunnelObstacle};
 pub use exclusions::{EXCLUSIONS, Exclusion, Setting};
 pub use fast_path::FastPath;
 pub use feature_types::services::Conntrack;
@@ -259,10 +259,6 @@ pub struct Config {
     /// The ranges in `cluster_cidrs` that were discovered rather than configured.
     #[serde(skip)]
     pub discovered_cidrs: Vec<IpNetwork>,
-    /// Whether the node runs WireGuard with `encryption = "auto"`. It does if it is
-    /// [exposed](crate::trust), or if the traffic to some peer must be encrypted.
-    #[serde(skip)]
-    pub has_automatic_tunnels: bool,
 }
 
 /// Format of the daemon's log.
@@ -392,7 +388,6 @@ impl Default for Config {
             exposed: None,
             warnings: Vec::new(),
             discovered_cidrs: Vec::new(),
-            has_automatic_tunnels: false,
         }
     }
 }
@@ -422,8 +417,12 @@ impl Config {
         flags: impl Serialize,
         addresses: HostAddresses,
     ) -> Result<Self, Problem> {
-        let text = files::read_text(file).map_err(|error| messages::unreadable(file, &error))?;
-        Self::load_text(&text, file, flags, addresses)
+        Self::load_text(&Self::read_file(file)?, file, flags, addresses)
+    }
+
+    /// Reads the text for [`Config::load_text`].
+    pub fn read_file(file: &Path) -> Result<String, Problem> {
+        files::read_text(file).map_err(|error| messages::unreadable(file, &error))
     }
 
     /// Like [`Config::load`], but uses `text` as the file's content.
@@ -438,7 +437,6 @@ impl Config {
             config.exposed = Some(file.to_path_buf());
         }
         config.add_discovered_cidrs();
-        config.add_automatic_tunnels();
         Ok(config)
     }
 
@@ -450,7 +448,7 @@ impl Config {
     }
 
     /// Like [`Config::load_text`], but does not check the file's permissions, and does not add the
-    /// discovered CIDRs or set [`Self::has_automatic_tunnels`].
+    /// discovered CIDRs.
     pub fn parse(
         text: &str,
         file: &Path,

@@ -2,6 +2,7 @@
 //! access the kernel, and does no asynchronous I/O.
 //!
 //! - [`config`]: the configuration, its validation, and the values derived from it
+//! - [`trust`], [`tunnels`]: whether a node needs WireGuard, and whether it runs it
 //! - [`status`], [`socket`]: the documents and requests of the daemon's HTTP API
 //! - [`channel`]: the datagrams between nodes
 //! - [`ports`], [`state_files`]: lists of ports and files, from which the manual is generated
@@ -28,6 +29,7 @@ pub mod status;
 mod toml_limits;
 pub mod trust;
 pub mod tunnel_keys;
+pub mod tunnels;
 pub mod view;
 
 pub use feature_types::members::{Node, TunnelKeys};

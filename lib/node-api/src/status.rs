@@ -21,15 +21,14 @@ pub use self::egress::{EgressAddress, EgressService};
 pub use self::peer::{
     Peer, PeerPath, PeerState, PendingEncryption, Received, Relay, RelayCause, Tunnel,
 };
-pub use self::sections::{
-    BgpSession, EncryptionMode, EncryptionState, FastPathState, PolicyState, TrustState,
-};
+pub use self::sections::{BgpSession, EncryptionState, FastPathState, PolicyState, TrustState};
 pub use self::services::{
     EndpointState, ExternalAddress, ListedEndpoint, ListedFrontend, ListedPort, ListedProblem,
     ListedService, ServicePage, ServicesState,
 };
 pub use self::warning::{About, Warning};
 use crate::Problem;
+pub use crate::tunnels::EncryptionMode;
 
 /// Settings that should be the same on all nodes, with values in the form that `heddle config set`
 /// accepts.

@@ -12,7 +12,7 @@ use ipnetwork::IpNetwork;
 use serde::{Deserialize, Serialize};
 
 use crate::Node;
-use crate::config::{Config, Encryption, PublicAddress, Routing};
+use crate::config::{Config, ExposingSetting, Routing};
 
 /// The private ranges of RFC 1918 and RFC 4193. The carrier-grade NAT range 100.64.0.0/10 is left
 /// out, because a provider shares it among its customers.
@@ -43,12 +43,30 @@ pub struct AddressPair {
     pub peer: IpAddr,
 }
 
+/// What decides whether the traffic to one peer may be plain.
+#[derive(Clone, Copy, Debug)]
+pub struct PeerPosition {
+    /// `None` if the nodes have no address family in common. No plain packet can pass between such
+    /// nodes, so their addresses are not checked.
+    pub addresses: Option<AddressPair>,
+    pub is_exposed: bool,
+}
+
+impl PeerPosition {
+    /// A peer of which only the address is known, seen from a node with these `endpoints`.
+    pub fn at(peer: IpAddr, endpoints: &[IpAddr]) -> Self {
+        let own = endpoints.iter().find(|ip| ip.is_ipv4() == peer.is_ipv4());
+        Self {
+            addresses: own.map(|&own| AddressPair { own, peer }),
+            is_exposed: false,
+        }
+    }
+}
+
 /// Why the traffic to a peer must be encrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EncryptionCause {
-    Required,
-    Hidden,
-    NoTrustedNetworks,
+    Setting(ExposingSetting),
     OwnAddress(IpAddr),
     PeerAddress(IpAddr),
     PeerIsExposed,
@@ -64,8 +82,14 @@ impl Trust {
             None => default_networks(config, first, vpn_ranges),
         };
         let untrusted = first.filter(|ip| !is_in(&networks, *ip));
-        let exposure = configured_exposure(config).or(untrusted.map(EncryptionCause::OwnAddress));
+        let setting = config.exposing_setting().map(EncryptionCause::Setting);
+        let exposure = setting.or(untrusted.map(EncryptionCause::OwnAddress));
         Self { networks, exposure }
+    }
+
+    /// The value for a node whose uplink is not known.
+    pub fn of_settings(config: &Config) -> Self {
+        Self::new(config, &[], &[])
     }
 
     /// The value for a node that may send plain packets to any address.
@@ -84,35 +108,33 @@ impl Trust {
         is_in(&self.networks, ip)
     }
 
-    /// Why the traffic to `peer` must be encrypted, or `None` if it may be plain. Pass `None` for
-    /// `addresses` if the nodes have no address family in common. No plain packet can pass between
-    /// such nodes, so their addresses are not checked.
+    /// Why a node with these `peers` needs WireGuard; `None` if all its traffic may be plain. The
+    /// daemon and the commands that predict its decision all ask this function.
+    pub fn tunnel_need(
+        &self,
+        peers: impl IntoIterator<Item = PeerPosition>,
+    ) -> Option<EncryptionCause> {
+        let cause = |peer: PeerPosition| {
+            let path_cause = peer.addresses.and_then(|pair| self.path_cause(pair));
+            path_cause.or(peer.is_exposed.then_some(EncryptionCause::PeerIsExposed))
+        };
+        self.exposure.or_else(|| peers.into_iter().find_map(cause))
+    }
+
+    /// Why the traffic to `peer` must be encrypted, or `None` if it may be plain. For `addresses`,
+    /// see [`PeerPosition::addresses`].
     pub fn encryption_cause(
         &self,
         peer: &Node,
         addresses: Option<AddressPair>,
     ) -> Option<EncryptionCause> {
-        // A peer without a WireGuard key does not count as exposed. It cannot encrypt, and its
-        // release may be too old to publish `is_trusting`.
+        // A peer without a WireGuard key does not count as exposed. It cannot encrypt, and may not
+        // have published `is_trusting`.
         let is_exposed = !peer.is_trusting && peer.tunnel_keys.is_some();
-        self.exposure
-            .or_else(|| self.path_cause(addresses?))
-            .or(is_exposed.then_some(EncryptionCause::PeerIsExposed))
-    }
-
-    /// Why a node with these `endpoints` needs WireGuard. This only considers whether the node
-    /// itself is exposed and whether the addresses are trusted. It ignores whether the peers are
-    /// exposed.
-    pub fn cause_among(
-        &self,
-        endpoints: &[IpAddr],
-        mut peers: impl Iterator<Item = IpAddr>,
-    ) -> Option<EncryptionCause> {
-        let cause = |peer: IpAddr| {
-            let own = *endpoints.iter().find(|ip| ip.is_ipv4() == peer.is_ipv4())?;
-            self.path_cause(AddressPair { own, peer })
-        };
-        self.exposure.or_else(|| peers.find_map(cause))
+        self.tunnel_need([PeerPosition {
+            addresses,
+            is_exposed,
+        }])
     }
 
     /// Why the traffic between these addresses must be encrypted; `None` if both are in trusted
@@ -123,19 +145,6 @@ impl Trust {
         } else {
             Some(EncryptionCause::PeerAddress(peer))
         }
-    }
-}
-
-/// The setting, if any, that makes a node exposed regardless of its addresses.
-pub fn configured_exposure(config: &Config) -> Option<EncryptionCause> {
-    if config.encryption == Encryption::Required {
-        Some(EncryptionCause::Required)
-    } else if config.public_address == Some(PublicAddress::Hidden) {
-        Some(EncryptionCause::Hidden)
-    } else if config.trusted_networks.as_ref().is_some_and(Vec::is_empty) {
-        Some(EncryptionCause::NoTrustedNetworks)
-    } else {
-        None
     }
 }
 
@@ -175,9 +184,7 @@ impl fmt::Display for EncryptionCause {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
         const UNTRUSTED: &str = r#"is not in "trusted_networks""#;
         match self {
-            Self::Required => f.write_str(r#""encryption" is "required""#),
-            Self::Hidden => f.write_str("this node is behind NAT"),
-            Self::NoTrustedNetworks => f.write_str(r#""trusted_networks" is empty"#),
+            Self::Setting(setting) => setting.fmt(f),
             Self::OwnAddress(ip) => write!(f, "this node's address {ip} {UNTRUSTED}"),
             Self::PeerAddress(ip) => write!(f, "the peer's address {ip} {UNTRUSTED}"),
             Self::PeerIsExposed => f.write_str("the peer encrypts all its traffic"),

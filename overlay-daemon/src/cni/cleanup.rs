@@ -4,6 +4,7 @@ use netlink::{Handle, link};
 use node_api::Problem;
 use node_api::config::{Config, MembershipKind};
 use node_api::names::BRIDGE_ALIAS;
+use node_api::tunnels::EncryptionMode;
 use node_host::is_pod_port;
 use node_host::{leases, runtime};
 
@@ -13,7 +14,7 @@ use crate::core::Cleanup;
 /// Removes the conflist, the bridge and the rules for former pods. If no leases remain, also
 /// removes the pods' files.
 pub(super) fn remove_all(config: &Config, cleanup: &mut Cleanup) {
-    let conflist = Conflist::new(config);
+    let conflist = Conflist::new(config, EncryptionMode::stored(config));
     cleanup.record(conflist.path().display(), conflist.remove());
     cleanup.record(&config.bridge, delete_bridge(config));
     // Restoring a saved ruleset may have brought back rules for former pods.

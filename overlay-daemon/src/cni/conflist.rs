@@ -14,6 +14,7 @@ use cni::files::{self, Durability};
 use ipnetwork::IpNetwork;
 use netlink::sysctl;
 use node_api::config::{Config, FastPath, IngressPolicy, MembershipKind, SOCKET, SourceExemption};
+use node_api::tunnels::EncryptionMode;
 use node_api::{Problem, gateway, same_family};
 use node_host::forwarding::bridge_netfilter;
 use node_host::own_conflist::OwnConflist;
@@ -31,6 +32,7 @@ const TEMPORARY_DIRECTORY: &str = ".heddle";
 #[derive(Clone, Debug)]
 pub struct Conflist {
     config: Arc<Config>,
+    mode: EncryptionMode,
     status_file: PathBuf,
     /// The daemon's socket.
     socket: PathBuf,
@@ -38,8 +40,9 @@ pub struct Conflist {
 }
 
 impl Conflist {
-    pub fn new(config: &Config) -> Self {
+    pub fn new(config: &Config, mode: EncryptionMode) -> Self {
         Self {
+            mode,
             config: Arc::new(config.clone()),
             status_file: StatusFile::new(config).path().clone(),
             socket: config.run_dir.join(SOCKET),
@@ -185,7 +188,7 @@ impl Conflist {
                 ..Capabilities::default()
             },
             snat: true,
-            reserved_ports: &reserved_ports(&self.config),
+            reserved_ports: &reserved_ports(&self.config, self.mode),
         };
         let bandwidth = Bandwidth {
             capabilities: Capabilities {
@@ -356,7 +359,7 @@ fn remove_file(path: &Path) -> Result<(), Problem> {
 }
 
 /// The daemon's ports, in the `8472/udp` format that `portmap` expects.
-fn reserved_ports(config: &Config) -> Vec<String> {
+fn reserved_ports(config: &Config, mode: EncryptionMode) -> Vec<String> {
     let udp = [config.vxlan_port, config.gossip_port, config.probe_port];
     let tcp = [
         config.http.map(|address| address.port()),
@@ -365,7 +368,7 @@ fn reserved_ports(config: &Config) -> Vec<String> {
     let tcp = tcp.into_iter().flatten().map(|port| format!("{port}/tcp"));
     let udp = udp
         .into_iter()
-        .chain(config.tunnel_port())
+        .chain(mode.tunnel_port(config))
         .map(|port| format!("{port}/udp"));
     udp.chain(tcp).collect()
 }

@@ -87,8 +87,8 @@ impl FileWriter {
             membership: state.watch(),
             report: state.watch(),
             health: state.watch(),
+            conflist: Conflist::new(config, state.encryption()),
             state,
-            conflist: Conflist::new(config),
             status_file: StatusFile::new(config),
             former_cidrs: Vec::new(),
             written: Ok(NodeStatus {

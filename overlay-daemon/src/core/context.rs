@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{debug, warn};
 
 use super::state_files::PendingWrites;
-use super::{Exit, Feature, Produced, State};
+use super::{Exit, Produced, State};
 
 /// The DaemonSet allows five seconds for the exit, which includes the last write of the caches.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -44,9 +44,15 @@ pub struct Context {
 }
 
 impl Context {
-    pub fn new(config: Config, features: &'static [&'static dyn Feature]) -> Self {
+    #[cfg(test)]
+    pub fn new(config: Config, features: &'static [&'static dyn super::Feature]) -> Self {
+        let state = State::new(&config, features);
+        Self::with_state(config, state)
+    }
+
+    pub fn with_state(config: Config, state: State) -> Self {
         let mut context = Self {
-            state: State::new(&config, features),
+            state,
             config,
             tasks: JoinSet::new(),
             changes: watch::Sender::default(),

@@ -9,6 +9,7 @@ use netlink::nft::Table;
 use node_api::Problem;
 use node_api::config::Config;
 use node_api::status::Status;
+use node_api::tunnels::EncryptionMode;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, SetOnce, mpsc, oneshot, watch};
 use tokio::time::Instant;
@@ -31,6 +32,7 @@ pub struct State(Arc<Inner>);
 struct Inner {
     node: String,
     network: String,
+    encryption: EncryptionMode,
     features: &'static [&'static dyn Feature],
     values: Mutex<HashMap<TypeId, Box<dyn Any + Send>>>,
     missing_producer: SetOnce<Problem>,
@@ -40,8 +42,18 @@ struct Inner {
 }
 
 impl State {
+    /// The state of a node that has tunnels only if `encryption` requires them.
     pub fn new(config: &Config, features: &'static [&'static dyn Feature]) -> Self {
+        Self::with_encryption(config, EncryptionMode::new(config, false), features)
+    }
+
+    pub fn with_encryption(
+        config: &Config,
+        encryption: EncryptionMode,
+        features: &'static [&'static dyn Feature],
+    ) -> Self {
         Self(Arc::new(Inner {
+            encryption,
             node: config.node_name.clone(),
             network: config.network.clone(),
             features,
@@ -51,6 +63,11 @@ impl State {
             exit: watch::Sender::default(),
             reload: Notify::new(),
         }))
+    }
+
+    /// Whether this node runs WireGuard. It is fixed for the life of the process.
+    pub fn encryption(&self) -> EncryptionMode {
+        self.0.encryption
     }
 
     /// The name of the CNI network.
@@ -152,7 +169,7 @@ impl State {
         *self.0.exit.borrow() == Some(Exit::Stop)
     }
 
-    /// Makes the daemon read its configuration again and replace itself, as after SIGHUP.
+    /// Makes the daemon replace itself, with the configuration that is in force.
     pub fn request_reload(&self) {
         self.0.reload.notify_one();
     }

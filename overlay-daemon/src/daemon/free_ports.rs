@@ -8,6 +8,7 @@ use netlink::Handle;
 use node_api::Problem;
 use node_api::config::Config;
 use node_api::names::TUNNEL;
+use node_api::tunnels::EncryptionMode;
 
 use crate::system::port_holder::bind_error;
 
@@ -19,7 +20,7 @@ const UNUSED_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 176);
 ///
 /// # Errors
 /// If another program holds one of the ports.
-pub fn check_ports(config: &Config) -> Result<(), Problem> {
+pub fn check_ports(config: &Config, mode: EncryptionMode) -> Result<(), Problem> {
     let links = Handle::new()?.links()?;
     let mut ports = Vec::new();
     for protocol in [Udp, Tcp] {
@@ -41,7 +42,7 @@ pub fn check_ports(config: &Config) -> Result<(), Problem> {
         ports.push(("vxlan_port", Udp, config.vxlan_port));
     }
     if !links.iter().any(|link| link.name.starts_with(TUNNEL)) {
-        let port = config.tunnel_port();
+        let port = mode.tunnel_port(config);
         ports.extend(port.map(|port| ("wireguard_port", Udp, port)));
     }
     for (key, protocol, port) in ports {

@@ -8,8 +8,6 @@ use node_api::config::{Config, MembershipKind};
 use node_api::host::access;
 use tracing::warn;
 
-use crate::cni::conflist::Conflist;
-
 /// Checks that the membership source's credentials are readable.
 ///
 /// # Errors
@@ -32,7 +30,7 @@ pub fn check_credentials(config: &Config) -> Result<(), Problem> {
 pub(crate) fn check_directories(config: &Config) -> Result<(), Problem> {
     // Treat an unreadable directory as empty, which makes write access mandatory below.
     let has_state = fs::read_dir(&config.state_dir).is_ok_and(|mut files| files.next().is_some());
-    let has_conflist = Conflist::new(config).exists();
+    let has_conflist = config.conflist_path().is_file();
     for (key, directory, has_files) in [
         ("\"run_dir\"", &config.run_dir, false),
         ("\"state_dir\"", &config.state_dir, has_state),

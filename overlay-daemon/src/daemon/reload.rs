@@ -5,19 +5,23 @@ mod changes;
 mod usage;
 
 use std::path::Path;
+use std::time::Duration;
 
 use axum::http::StatusCode;
 use axum::routing::post;
 use axum::{Json, Router, extract};
-use nix::sys::signal::{SigSet, Signal};
+use nix::sys::signal::{SigSet, Signal, raise};
 use node_api::Problem;
 use node_api::config::Config;
+use node_api::host::access;
 use node_api::socket::reload::{CHECK_PROPOSAL, CHECK_RELOAD, ProposalVerdict, ReloadVerdict};
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{self, SignalKind};
 use tokio::sync::oneshot;
+use tokio::time::timeout;
 use tracing::{error, info};
 
 use self::usage::Usage;
+use super::kept_config::{self, ConfigFile};
 use crate::core::{Context, Error, Feature, State, produces, settings_table};
 use crate::overlay::wireguard::demand::SwitchTunnels;
 
@@ -47,59 +51,82 @@ impl Feature for Reload {
     }
 }
 
-/// Blocks SIGHUP, which would kill the process until [`requested`] installs its handler. The signal
-/// mask survives execve(2).
-pub fn block_signal() {
-    // Fails only for an invalid argument.
-    let _ = SigSet::from(Signal::SIGHUP).thread_block();
+/// The configuration with which the daemon continues after a reload.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum NextConfig {
+    OnDisk,
+    InForce,
+}
+
+/// The SIGHUPs that this process receives. The calls on the signal mask fail only for an invalid
+/// argument.
+pub(super) struct Hangups(unix::Signal);
+
+impl Hangups {
+    pub fn listen() -> std::io::Result<Self> {
+        let signals = unix::signal(SignalKind::hangup())?;
+        // After a reload, the signal is still blocked from the previous daemon.
+        let _ = SigSet::from(Signal::SIGHUP).thread_unblock();
+        Ok(Self(signals))
+    }
+
+    /// Blocks SIGHUP, which would kill the next process until it listens. If one has arrived during
+    /// the reload, leaves it pending for that process. Both survive execve(2).
+    pub async fn pass_on(mut self) {
+        // The runtime needs one turn to deliver a signal.
+        const DELIVERY_TIME: Duration = Duration::from_millis(1);
+        let _ = SigSet::from(Signal::SIGHUP).thread_block();
+        if timeout(DELIVERY_TIME, self.0.recv()).await.is_ok() {
+            let _ = raise(Signal::SIGHUP);
+        }
+    }
 }
 
 /// Waits until the daemon should reload.
 ///
-/// On SIGHUP, calls `load`, and returns if the configuration has changed and is safe to restart
-/// with. If the change isn't safe, logs the reason and keeps waiting. A [`SwitchTunnels`] request
-/// is handled the same way, except that the configuration need not have changed.
-///
-/// `load` parses the text that it is given, or the contents of `file` if it is given `None`.
-///
-/// # Errors
-/// If the signal cannot be handled.
-pub async fn requested(
+/// On SIGHUP, reads the file, and returns if the configuration has changed and is safe to restart
+/// with. If the change isn't safe, logs the reason and keeps waiting. The daemon's own requests,
+/// such as [`SwitchTunnels`], don't read the file.
+pub(super) async fn requested(
     current: &Config,
-    file: &Path,
-    load: impl Fn(Option<&str>) -> Result<Config, Problem>,
+    file: &ConfigFile,
+    parse: impl Fn(&str) -> Result<Config, Problem>,
     state: &State,
-) -> std::io::Result<()> {
+    hangups: &mut Hangups,
+) -> NextConfig {
     let mut checks = state.open_queue(MAX_QUEUED_CHECKS);
     let mut switches = state.open_queue(1);
-    let mut hangup = signal(SignalKind::hangup())?;
-    // After a reload, the signal is still blocked from the previous daemon. This only fails for an
-    // invalid argument.
-    let _ = SigSet::from(Signal::SIGHUP).thread_unblock();
+    let load = || parse(&kept_config::read(&file.path)?);
     let check_change =
         |new: &Config| changes::check(current, new, &Usage::read(current, new, state));
     loop {
         tokio::select! {
-            _ = hangup.recv() => match load(None).and_then(|new| check_change(&new).map(|()| new)) {
+            _ = hangups.0.recv() => match load().and_then(|new| check_change(&new).map(|()| new)) {
                 Err(problem) => error!("the configuration was not reloaded: {problem}"),
                 Ok(new) if new == *current => info!("the configuration has not changed"),
                 Ok(_) => {
                     info!("reloading the configuration; containers keep their connectivity");
-                    return Ok(());
+                    return NextConfig::OnDisk;
                 }
             },
+            () = state.reload_requested() => return NextConfig::InForce,
             Some(SwitchTunnels(refusal)) = switches.recv() => {
-                let Err(problem) = load(None).and_then(|new| check_change(&new)) else {
-                    let change = if current.has_tunnels() { "without" } else { "with" };
+                // The same text can fail now, for example if a credentials file has become
+                // unreadable. The next process would then exit.
+                let Err(problem) = parse(&file.text).and_then(|new| check_change(&new)) else {
+                    let change = if state.encryption().has_tunnels() { "without" } else { "with" };
                     info!("reloading {change} WireGuard; containers keep their connectivity");
-                    return Ok(());
+                    return NextConfig::InForce;
                 };
                 // Sending only fails if the requesting task is gone, which only happens when the
                 // daemon is exiting.
                 let _ = refusal.send(problem);
             }
             Some(CheckRequest { proposal, result }) = checks.recv() => {
-                let new = load(proposal.as_deref());
+                let new = match &proposal {
+                    Some(text) => access::check_configuration(&file.path).and_then(|()| parse(text)),
+                    None => load(),
+                };
                 let refusal = match (&new, proposal) {
                     (Ok(new), None) => check_change(new).err(),
                     (Ok(new), Some(_)) => check_change(new).err().map(changes::for_proposal),
@@ -107,7 +134,7 @@ pub async fn requested(
                     (Err(_), None) => None,
                     (Err(problem), Some(_)) => Some(problem.clone()),
                 };
-                let verdict = verdict(current, file, new.as_ref().ok(), refusal);
+                let verdict = verdict(current, &file.path, new.as_ref().ok(), refusal);
                 // Ignore the error if the client has disconnected.
                 let _ = result.send(verdict);
             }

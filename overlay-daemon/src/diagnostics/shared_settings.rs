@@ -4,6 +4,7 @@ use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use node_api::config::{Config, Encryption, MembershipKind, Routing};
 use node_api::status::{SharedSettings, UNSET};
+use node_api::tunnels::EncryptionMode;
 
 use crate::core::settings_table;
 
@@ -12,9 +13,9 @@ use crate::core::settings_table;
 ///
 /// The ranges, the keys, and the gossip and probe ports are omitted, because nodes that disagree on
 /// them can't talk to each other anyway.
-pub(super) fn of(config: &Config) -> SharedSettings {
+pub(super) fn of(config: &Config, mode: EncryptionMode) -> SharedSettings {
     let mut keys = vec!["multicast", "names"];
-    if config.has_tunnels() {
+    if mode.has_tunnels() {
         keys.push("wireguard_port");
     }
     if config.encryption != Encryption::Required {
@@ -70,23 +71,20 @@ mod tests {
     #[test]
     fn settings_without_effect_are_left_out() {
         let mut config = Config::default();
-        let plain = of(&config);
+        let plain = of(&config, EncryptionMode::Off);
         assert_eq!(plain["routing"], "auto");
         assert_eq!(plain["vxlan_port"], "8472");
         assert!(!plain.contains_key("wireguard_port") && !plain.contains_key("names_domain"));
 
         config.encryption = Encryption::Required;
-        let encrypted = of(&config);
+        let encrypted = of(&config, EncryptionMode::Required);
         assert_eq!(encrypted["wireguard_port"], "7950");
         assert!(!encrypted.contains_key("routing") && !encrypted.contains_key("vni"));
     }
 
     #[test]
     fn default_encryption_matches_that_of_the_previous_release() {
-        let with_tunnels = of(&Config {
-            has_automatic_tunnels: true,
-            ..Config::default()
-        });
+        let with_tunnels = of(&Config::default(), EncryptionMode::Preferred);
         assert_eq!(with_tunnels["encryption"], "off");
         assert_eq!(with_tunnels["trusted_networks"], UNSET);
     }
@@ -98,6 +96,9 @@ mod tests {
             direct_access: Some(networks.into()),
             ..Config::default()
         };
-        assert_eq!(of(&config)["direct_access"], "10.8.0.0/24,192.168.1.0/24");
+        assert_eq!(
+            of(&config, EncryptionMode::Off)["direct_access"],
+            "10.8.0.0/24,192.168.1.0/24"
+        );
     }
 }

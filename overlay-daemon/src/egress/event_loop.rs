@@ -88,7 +88,7 @@ impl<T: ManagedTable> EgressLoop<T> {
             overlay: state.watch(),
             queue: state.open_queue(MAX_QUEUED_PODS),
             waiting: Vec::new(),
-            table: EgressTable::new(table, config),
+            table: EgressTable::new(table, config, state.encryption()),
             table_drift,
             has_treatments: has_table,
             gateways: None,

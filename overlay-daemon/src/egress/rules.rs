@@ -10,6 +10,7 @@ use itertools::Itertools;
 use netlink::nft::{Expr, Hook, IpFamily, Op, Transaction, Type};
 use node_api::config::Config;
 use node_api::names::{EGRESS_MARK_MASK, egress_mark};
+use node_api::tunnels::EncryptionMode;
 use sha2::{Digest, Sha256};
 
 use super::exempt_destinations::ExemptDestinations;
@@ -101,8 +102,8 @@ pub(super) struct Layout {
 }
 
 impl Layout {
-    pub fn new(config: &Config) -> Self {
-        let guarded_ports = config.guarded_ports().into_iter();
+    pub fn new(config: &Config, mode: EncryptionMode) -> Self {
+        let guarded_ports = mode.guarded_ports(config).into_iter();
         Self {
             cluster_cidrs: config.cluster_cidrs.clone(),
             exempt_networks: ExemptDestinations::new(config).networks,

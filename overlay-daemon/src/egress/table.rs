@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use egress::Handling;
 use netlink::nft::{Element, Family, Handle, IpFamily, Key, Table, Transaction, Value};
 use node_api::config::Config;
+use node_api::tunnels::EncryptionMode;
 use tracing::debug;
 
 use super::exempt_destinations::ExemptDestinations;
@@ -35,10 +36,10 @@ pub(super) struct EgressTable<T> {
 }
 
 impl<T: ManagedTable> EgressTable<T> {
-    pub fn new(table: T, config: &Config) -> Self {
+    pub fn new(table: T, config: &Config, mode: EncryptionMode) -> Self {
         Self {
             table,
-            layout: Layout::new(config),
+            layout: Layout::new(config, mode),
             written: TableContent::default(),
         }
     }

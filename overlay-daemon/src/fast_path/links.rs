@@ -15,6 +15,7 @@ use netlink::tc::FilterQdisc;
 use netlink::{Event, Handle, Link, Monitor};
 use node_api::config::Config;
 use node_api::names::{DEVICE, DEVICES, TUNNELS};
+use node_api::tunnels::EncryptionMode;
 use tokio::sync::watch;
 use tracing::{debug, warn};
 
@@ -108,13 +109,14 @@ impl ChangedLinks {
 impl Links {
     pub fn new(
         config: &Config,
+        mode: EncryptionMode,
         chain: watch::Receiver<PluginChain>,
         programs: Programs,
         publisher: Publisher,
     ) -> netlink::Result<Self> {
         Ok(Self {
             bridge: config.bridge.clone(),
-            has_tunnels: config.has_tunnels(),
+            has_tunnels: mode.has_tunnels(),
             chain,
             route: Handle::new()?,
             events: Monitor::links_and_qdiscs()?,

@@ -21,6 +21,7 @@ use netlink::{Handle, nft, sysctl, xfrm};
 use nix::net::if_::if_indextoname;
 use node_api::config::{Config, FastPath};
 use node_api::names::DEVICES;
+use node_api::tunnels::EncryptionMode;
 use node_host::forwarding::bridge_netfilter;
 
 pub use self::pairs::PairVerdict;
@@ -154,6 +155,7 @@ impl ObstacleFinder {
     /// Opens the sockets. nftables tables named in `own_tables` are not evaluated.
     pub fn new(
         config: &Config,
+        mode: EncryptionMode,
         own_tables: Vec<&'static str>,
         dns_clients: DnsClients,
     ) -> netlink::Result<Self> {
@@ -167,12 +169,12 @@ impl ObstacleFinder {
             },
             qdiscs: Qdiscs::default(),
             vxlan_port: config.vxlan_port,
-            has_encryption: config.has_tunnels(),
+            has_encryption: mode.has_tunnels(),
             has_flow_history: config.flow_history,
             avoids_opaque_filters: config.fast_path == FastPath::Auto,
             pods_without_xdp: BTreeSet::new(),
-            guarded_ports: config
-                .guarded_ports()
+            guarded_ports: mode
+                .guarded_ports(config)
                 .into_iter()
                 .map(|(_, port)| port)
                 .collect(),

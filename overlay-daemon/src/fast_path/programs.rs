@@ -11,6 +11,7 @@ use aya::programs::{LinkOrder, ProgramError};
 use aya::{Ebpf, EbpfLoader, include_bytes_aligned};
 use nix::errno::Errno;
 use node_api::config::{Config, Encryption};
+use node_api::tunnels::EncryptionMode;
 use node_api::{Problem, error_chain};
 use tracing::{debug, warn};
 
@@ -167,7 +168,11 @@ impl Programs {
     ///
     /// # Errors
     /// If the kernel does not support them, or a capability is missing.
-    pub fn load(config: &Config, flow_table: &SharedFlowTable) -> Result<(Self, Maps), Problem> {
+    pub fn load(
+        config: &Config,
+        mode: EncryptionMode,
+        flow_table: &SharedFlowTable,
+    ) -> Result<(Self, Maps), Problem> {
         let sweeper = Sweeper::load().map_err(|error| load_problem(&error))?;
         if let Err(problem) = stubs::detach(config, Some(&sweeper)) {
             warn!(%problem, "cannot remove the previous daemon's programs");
@@ -182,7 +187,7 @@ impl Programs {
         };
         let vxlan_port = config.vxlan_port.to_be();
         // The programs expect the WireGuard ports as a range: the first port and a count.
-        let last_port = config.relayed_port().or(config.tunnel_port());
+        let last_port = mode.relayed_port(config).or(mode.tunnel_port(config));
         let wireguard_ports = last_port.map_or(0, |last| last - config.wireguard_port + 1);
         let mut loader = EbpfLoader::new();
         // The programs compare the VXLAN port in network byte order. Passing `true` makes a missing
@@ -193,7 +198,7 @@ impl Programs {
             .override_global("wireguard_ports", &wireguard_ports, true)
             .load(object);
         let mut loaded = loaded.map_err(|error| load_problem(&error))?;
-        let pairs = if config.has_tunnels() {
+        let pairs = if mode.has_tunnels() {
             &PROGRAMS[..]
         } else {
             &PROGRAMS[..PROGRAMS_WITHOUT_ENCRYPTION]

@@ -22,7 +22,7 @@ use crate::system::tcx;
 struct Record {
     /// Program ids restart at each boot, so a record from another boot is ignored.
     boot_id: Option<String>,
-    /// The daemon's process id.
+    /// The daemon's process id. Only 0.7.0 reads it, and it rejects a record without it.
     process: u32,
     programs: Vec<u32>,
 }
@@ -46,16 +46,9 @@ pub fn record(config: &Config, programs: Vec<u32>) -> Result<(), Problem> {
 /// any stub was attached. If a `sweeper` is given, it first tells the stubs to hand their remaining
 /// young connections over to conntrack.
 pub fn detach(config: &Config, sweeper: Option<&Sweeper>) -> Result<bool, Problem> {
-    read(config)?.map_or(Ok(false), |record| {
-        detach_recorded(config, &record, sweeper)
-    })
-}
-
-fn detach_recorded(
-    config: &Config,
-    record: &Record,
-    sweeper: Option<&Sweeper>,
-) -> Result<bool, Problem> {
+    let Some(record) = read(config)? else {
+        return Ok(false);
+    };
     let mut route = Handle::new()?;
     let links = route.links()?;
     let bridge = links.iter().find(|link| link.name == config.bridge);
@@ -83,19 +76,6 @@ fn detach_recorded(
         Heartbeats::new()?.retain(bridge.index, &[])?;
     }
     Ok(has_detached)
-}
-
-/// Detaches the recorded stubs, unless they belong to the running daemon, whose process id is
-/// `daemon`. This matters after a downgrade: releases before 0.7.0 take the stubs for third-party
-/// programs, and would not use the fast path on those links.
-///
-/// # Errors
-/// If the record or the links cannot be read, or a program cannot be detached.
-pub fn detach_abandoned_stubs(config: &Config, daemon: Option<u32>) -> Result<(), Problem> {
-    if let Some(record) = read(config)?.filter(|record| Some(record.process) != daemon) {
-        detach_recorded(config, &record, None)?;
-    }
-    Ok(())
 }
 
 /// Reads the record of the stubs. Returns `None` if it is missing or from an earlier boot.

@@ -79,7 +79,7 @@ impl Admission {
         let underlay = report.underlay.as_ref();
         // Until the uplink is known, only the settings decide whether this node is trusting (may
         // use unencrypted paths).
-        let trust = underlay.map_or_else(|| Trust::new(config, &[], &[]), |it| it.trust.clone());
+        let trust = underlay.map_or_else(|| Trust::of_settings(config), |it| it.trust.clone());
         let trusted_networks = config.trusted_networks.clone();
         Ok(Self {
             settings,

@@ -231,7 +231,7 @@ impl IssuerSession {
             dial_back,
             node_key: host.node_key,
             is_host_name: host.is_host_name,
-            needs_tunnel: Some(host.needs_tunnel),
+            needs_tunnel: host.needs_tunnel,
         };
         let exchange = async {
             messages::send(&mut self.stream, &request).await?;
@@ -241,9 +241,12 @@ impl IssuerSession {
     }
 }
 
-/// Merges the separately sent settings into `settings`. Fails if the issuer sent a setting that is
-/// not cluster-wide.
+/// Merges the separately sent settings into `settings`. Fails if the issuer is too old, or sent a
+/// setting that is not cluster-wide.
 fn accept_settings(mut admission: Admission, issuer: SocketAddr) -> Result<Admission, Problem> {
+    if admission.issuer_trust.is_none() {
+        return Err(unsupported_issuer(issuer));
+    }
     match admission.foreign_key() {
         None => {
             for (key, networks) in [
@@ -312,10 +315,7 @@ fn failed(token: &Token, issuer: SocketAddr, error: &io::Error) -> Problem {
     if let Some(expired) = expired(token) {
         expired
     } else if messages::is_unsupported(error) {
-        problem(
-            format!("the node at {issuer} runs a release of Heddle that this one cannot join"),
-            "upgrade that node, or create the token on a node that has this host's release",
-        )
+        unsupported_issuer(issuer)
     } else if is_other_key(error) {
         let cause =
             format!("the node at {issuer} has not issued this token, which is for another cluster");
@@ -336,6 +336,13 @@ fn failed(token: &Token, issuer: SocketAddr, error: &io::Error) -> Problem {
             ),
         )
     }
+}
+
+fn unsupported_issuer(issuer: SocketAddr) -> Problem {
+    problem(
+        format!("the node at {issuer} runs a release of Heddle that this one cannot join"),
+        "upgrade that node, or create the token on a node that has this host's release",
+    )
 }
 
 /// Returns a problem if the token has expired according to this host's clock.

@@ -16,6 +16,7 @@ use itertools::Itertools;
 use netlink::{Handle, sysctl};
 use node_api::Problem;
 use node_api::config::{Config, PublicAddress};
+use node_api::tunnels::EncryptionMode;
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
 use tracing::debug;
@@ -43,10 +44,11 @@ pub async fn find_public_address(
     token: &Token,
     admission: &Admission,
     config: &Config,
+    mode: EncryptionMode,
 ) -> Result<Option<PublicAddress>, Problem> {
-    families::check_electors(config)?;
+    families::check_electors(config, mode)?;
     let address = match &config.public_address {
-        None => survey(token, admission, config).await?,
+        None => survey(token, admission, config, mode).await?,
         given => given.clone(),
     };
     if address == Some(PublicAddress::Hidden) && !has_ipv6() {
@@ -69,14 +71,15 @@ async fn survey(
     token: &Token,
     admission: &Admission,
     config: &Config,
+    mode: EncryptionMode,
 ) -> Result<Option<PublicAddress>, Problem> {
     if let Some(connection) = admission.connection
         && connection.dialed.is_ipv6()
         && admission.translated.is_none()
     {
-        survey_firewall(token, admission, config, connection.dialed).await
+        survey_firewall(token, admission, config, mode, connection.dialed).await
     } else {
-        survey_nat(token, admission, config).await
+        survey_nat(token, admission, config, mode).await
     }
 }
 
@@ -86,10 +89,11 @@ async fn survey_firewall(
     token: &Token,
     admission: &Admission,
     config: &Config,
+    mode: EncryptionMode,
     issuer: IpAddr,
 ) -> Result<Option<PublicAddress>, Problem> {
-    if can_hide(config) {
-        let found = dial_back(token, &[issuer], &config.public_ports(issuer)).await;
+    if can_hide(config, mode) {
+        let found = dial_back(token, &[issuer], &mode.public_ports(config, issuer)).await;
         let is_filtered = found.is_some_and(|found| !found.closed.is_empty());
         if is_filtered {
             return Ok(Some(PublicAddress::Hidden));
@@ -104,8 +108,9 @@ async fn survey_nat(
     token: &Token,
     admission: &Admission,
     config: &Config,
+    mode: EncryptionMode,
 ) -> Result<Option<PublicAddress>, Problem> {
-    let has_relays = can_hide(config);
+    let has_relays = can_hide(config, mode);
     // If the host shares a site with an issuer behind NAT, only a connection to the issuer's public
     // address goes through the router.
     let addresses = if admission.translated.is_some() {
@@ -118,7 +123,7 @@ async fn survey_nat(
     let Some(first) = addresses.first() else {
         return Ok(None);
     };
-    let ports = config.public_ports(admission.translated.unwrap_or(*first));
+    let ports = mode.public_ports(config, admission.translated.unwrap_or(*first));
     let Some(found) = dial_back(token, &addresses, &ports).await else {
         return match admission.translated {
             // The host is in the issuer's site, whose router may not support hairpin NAT. We
@@ -162,8 +167,8 @@ async fn survey_nat(
 /// Whether a host that accepts no inbound connections may become a hidden node automatically. A
 /// hidden node forces all nodes to start WireGuard, so in a cluster without tunnels we leave that
 /// decision to the operator.
-fn can_hide(config: &Config) -> bool {
-    config.relayed_port().is_some() && !config.multicast
+fn can_hide(config: &Config, mode: EncryptionMode) -> bool {
+    mode.relayed_port(config).is_some() && !config.multicast
 }
 
 /// Whether this dual-stack host must be known by its IPv6 address, because it or the issuer has a
@@ -256,8 +261,6 @@ async fn receive(socket: &UdpSocket, nonce: [u8; 16]) -> io::Result<()> {
 pub(super) async fn send(config: &Config, to: IpAddr, nonce: &[u8; 16]) -> io::Result<()> {
     let socket = UdpSocket::bind((IpFamily::of(to).unspecified(), 0)).await?;
     let mut ports = vec![config.gossip_port, config.vxlan_port, config.wireguard_port];
-    // A host that runs the previous release also tests `wireguard_port` + 1.
-    ports.extend(config.wireguard_port.checked_add(1));
     // Skip port 0, which is a valid value of `wireguard_port` while WireGuard is not in use.
     ports.retain(|port| *port != 0);
     for port in ports.repeat(COPIES) {

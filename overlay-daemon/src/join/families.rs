@@ -12,6 +12,7 @@ use gossip::transit::is_private;
 use itertools::Itertools;
 use node_api::Problem;
 use node_api::config::Config;
+use node_api::tunnels::EncryptionMode;
 
 use super::messages::{Admission, ConnectionEnds};
 use super::token::Token;
@@ -76,13 +77,13 @@ impl Admission {
 ///
 /// # Errors
 /// If it would never get a pod CIDR.
-pub(super) fn check_electors(config: &Config) -> Result<(), Problem> {
+pub(super) fn check_electors(config: &Config, mode: EncryptionMode) -> Result<(), Problem> {
     let addresses = config.electors.iter().filter_map(|text| parse(text));
     let missing = addresses
         .map(|(ip, _)| ip)
         .filter(|ip| !has_route(*ip))
         .collect_vec();
-    let needed = match config.relayed_port() {
+    let needed = match mode.relayed_port(config) {
         Some(_) => 1,
         None => config.electors.len() / 2 + 1,
     };

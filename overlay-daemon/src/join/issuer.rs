@@ -308,18 +308,8 @@ impl Issuer {
         };
         let mut admission = Admission::new(&self.config, &self.state, request.connection, address)
             .map_err(failed)?;
-        match request.needs_tunnel {
-            Some(true) => admission.check_issuer(&self.config, address)?,
-            None if admitted_as != AdmittedAs::Member => {
-                let addresses = [address, request.connection.dialed];
-                let needs_tunnel = admission.adapt_to_previous_release(addresses);
-                if needs_tunnel && admission.check_issuer(&self.config, address).is_err() {
-                    // The host runs the previous release, which doesn't know the WireGuard-specific
-                    // refusals. Send the generic refusal instead.
-                    return Err(Refusal::IssuerFailed);
-                }
-            }
-            _ => {}
+        if request.needs_tunnel && !self.state.encryption().has_tunnels() {
+            admission.check_issuer(&self.config, address)?;
         }
         if store != self.store {
             self.commit(store).await.map_err(failed)?;

@@ -50,10 +50,8 @@ pub(super) struct JoinRequest {
     pub node_key: Option<PublicKey>,
     /// Whether `node_name` defaulted to the hostname, rather than being chosen by the operator.
     pub is_host_name: bool,
-    /// Whether the traffic between the host and the issuer needs WireGuard. `None` if the host runs
-    /// the previous release.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub needs_tunnel: Option<bool>,
+    /// Whether the traffic between the host and the issuer needs WireGuard.
+    pub needs_tunnel: bool,
 }
 
 /// A request as the issuer parses it. The sender may run an unsupported release.
@@ -87,12 +85,11 @@ pub struct Admission {
     /// The `prefer_ipv4` setting. It has its own field because it is not in [`CLUSTER_KEYS`]. The
     /// field is mandatory: an issuer that omits it runs an unsupported release.
     pub(super) prefer_ipv4: bool,
-    /// The `trusted_networks` setting. It has its own field because the previous release would
-    /// reject it in `settings`. An empty list is not sent here, but as `encryption = "preferred"`
-    /// in `settings`.
+    /// The `trusted_networks` setting. It has its own field because it is not in [`CLUSTER_KEYS`].
+    /// An empty list is not sent here, but as `encryption = "preferred"` in `settings`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) trusted_networks: Option<Vec<IpNetwork>>,
-    /// `None` if the issuer runs the previous release.
+    /// `None` in a reply without settings, and from an issuer that runs an unsupported release.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) issuer_trust: Option<IssuerTrust>,
     /// The number of running nodes.
@@ -101,10 +98,6 @@ pub struct Admission {
     pub admitted_as: Option<AdmittedAs>,
     /// The source of the connection, if a router has translated it.
     pub(super) translated: Option<IpAddr>,
-    /// Always empty. We send the field because a host that runs 0.6.0 behind NAT refuses to join if
-    /// it is missing.
-    #[serde(skip_deserializing)]
-    pub(super) older_nodes: [String; 0],
     /// Maps each address of a dual-stack elector to its address in the other family.
     pub(super) other_addresses: std::collections::BTreeMap<IpAddr, IpAddr>,
     /// Whether the issuer's uplink is a VPN. `None` while the issuer has no uplink.
@@ -229,11 +222,12 @@ mod tests {
             "node_name": "n2",
             "connection": {"local": "192.0.2.2", "dialed": "192.0.2.1"},
             "dial_back": null,
+            "is_host_name": true,
             "node_key": gossip::PrivateKey::new([1; 32]).public(),
         });
         let received = transfer(&request).await.unwrap();
         assert!(matches!(received, ReceivedRequest::Unsupported { secret } if secret == [2; 16]));
-        request["is_host_name"] = true.into();
+        request["needs_tunnel"] = false.into();
         let ReceivedRequest::Supported(received) = transfer(&request).await.unwrap() else {
             panic!("the request of the previous release is refused");
         };
@@ -249,12 +243,13 @@ mod tests {
             "nodes": 2,
             "admitted_as": "New",
             "translated": null,
-            "older_nodes": ["n9"],
+            "issuer_trust": {"networks": [], "is_trusting": false, "has_untrusted_peers": false},
+            "older_nodes": [],
             "other_addresses": {"192.0.2.1": "2001:db8::1"},
             "is_in_vpn": false,
         }});
         let received: JoinAnswer = transfer(&answer).await.unwrap();
-        answer["Ok"]["older_nodes"] = json!([]);
+        answer["Ok"].as_object_mut().unwrap().remove("older_nodes");
         assert_eq!(transfer::<Value>(&received).await.unwrap(), answer);
 
         answer["Ok"].as_object_mut().unwrap().remove("prefer_ipv4");

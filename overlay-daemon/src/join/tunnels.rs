@@ -9,8 +9,8 @@ use std::net::IpAddr;
 
 use base::IpFamily;
 use node_api::Problem;
-use node_api::config::{Config, EncryptionLevel};
-use node_api::trust::{AddressPair, EncryptionCause, Trust};
+use node_api::config::Config;
+use node_api::trust::{AddressPair, EncryptionCause, PeerPosition, Trust};
 use tracing::warn;
 
 use super::messages::{Admission, IssuerTrust, Refusal};
@@ -30,25 +30,23 @@ impl Admission {
     ///
     /// # Errors
     /// If this host and the issuer could not communicate even with WireGuard in both kernels: their
-    /// `trusted_networks` conflict, or encryption is needed and the issuer's release cannot start
-    /// it.
+    /// `trusted_networks` conflict.
     pub fn tunnel_need(
         &self,
         trust: &Trust,
         endpoints: &[IpAddr],
     ) -> Result<Option<TunnelNeed>, Problem> {
         let addresses = self.addresses(endpoints);
-        let own_cause = trust.exposure.or_else(|| trust.path_cause(addresses?));
-        let Some(issuer) = &self.issuer_trust else {
-            return self.need_without_issuer_trust(own_cause);
-        };
-        if !issuer.is_trusting {
-            let cause = own_cause.unwrap_or(EncryptionCause::PeerIsExposed);
-            return Ok(Some(TunnelNeed::Issuer(cause)));
-        }
+        let issuer = self.issuer_trust.as_ref();
+        let cause = trust.tunnel_need([PeerPosition {
+            addresses,
+            is_exposed: issuer.is_some_and(|issuer| !issuer.is_trusting),
+        }]);
         if let Some(AddressPair { own, peer }) = addresses
+            && let Some(issuer) = issuer
+            && issuer.is_trusting
             && trust.is_trusting()
-            && own_cause.is_none() != (issuer.covers(own) && issuer.covers(peer))
+            && cause.is_none() != (issuer.covers(own) && issuer.covers(peer))
         {
             let cause = format!(
                 "either this host or the token's issuer trusts both {own} and {peer}, but the other does not, so they would have no path"
@@ -57,8 +55,9 @@ impl Admission {
                 "use the same list on all nodes, with `heddle config set trusted_networks LIST` there or --trusted-network CIDR here",
             ));
         }
-        let other_node = issuer.has_untrusted_peers.then_some(TunnelNeed::OtherNode);
-        Ok(own_cause.map(TunnelNeed::Issuer).or(other_node))
+        let has_other_node = issuer.is_some_and(|issuer| issuer.has_untrusted_peers);
+        let other_node = has_other_node.then_some(TunnelNeed::OtherNode);
+        Ok(cause.map(TunnelNeed::Issuer).or(other_node))
     }
 
     /// The underlay addresses that this host and the issuer will use to reach each other.
@@ -70,48 +69,9 @@ impl Admission {
         Some(AddressPair { own, peer })
     }
 
-    /// Like [`Self::tunnel_need`], for an issuer that runs the previous release. Such an issuer
-    /// sends no trust settings, and encrypts either all of its traffic or none.
-    fn need_without_issuer_trust(
-        &self,
-        own_cause: Option<EncryptionCause>,
-    ) -> Result<Option<TunnelNeed>, Problem> {
-        if EncryptionLevel::in_settings(&self.settings) > Some(EncryptionLevel::Off) {
-            let cause = own_cause.unwrap_or(EncryptionCause::PeerIsExposed);
-            return Ok(Some(TunnelNeed::Issuer(cause)));
-        }
-        let Some(cause) = own_cause else {
-            return Ok(None);
-        };
-        let subject = format!("traffic between nodes must be encrypted because {cause}");
-        let obstacle = "the token's issuer runs an earlier release without WireGuard";
-        Err(Problem::new(subject, obstacle).with_remedy(
-            "upgrade the cluster first, or pass --trusted-network CIDR if you trust the network",
-        ))
-    }
-
-    /// Adapts the reply for a host that runs the previous release. Such a host only starts
-    /// WireGuard if the `encryption` setting tells it to. Returns whether the traffic between that
-    /// host and the issuer needs a tunnel.
-    pub(super) fn adapt_to_previous_release(&mut self, addresses: [IpAddr; 2]) -> bool {
-        let Some(issuer) = &self.issuer_trust else {
-            return false;
-        };
-        let is_plain = issuer.is_trusting && addresses.iter().all(|ip| issuer.covers(*ip));
-        let is_off = EncryptionLevel::in_settings(&self.settings) == Some(EncryptionLevel::Off);
-        if is_off && (!is_plain || issuer.has_untrusted_peers) {
-            let level = EncryptionLevel::Preferred.word();
-            self.settings.insert("encryption".into(), level.into());
-        }
-        !is_plain
-    }
-
     /// Checks, on the issuer, that WireGuard can be started for the host at `address`. The check
     /// loads the kernel module, so only call it if that host needs a tunnel.
     pub(super) fn check_issuer(&self, config: &Config, address: IpAddr) -> Result<(), Refusal> {
-        if config.has_tunnels() {
-            return Ok(());
-        }
         let is_trusting = self.issuer_trust.as_ref().is_none_or(|it| it.is_trusting);
         if let Some(obstacle) = config.tunnel_obstacle(is_trusting) {
             warn!(%address, "cannot admit the host at {address}, which needs WireGuard: {obstacle}");
@@ -162,7 +122,6 @@ mod tests {
     fn admission(first: &str, dialed: &str) -> Admission {
         let trust = default_trust(first);
         Admission {
-            settings: "encryption = 'off'".parse().unwrap(),
             issuer_trust: Some(IssuerTrust {
                 is_trusting: trust.is_trusting(),
                 networks: trust.networks,
@@ -201,34 +160,5 @@ mod tests {
         let problem = lan.tunnel_need(&Trust::everywhere(), &[ip(SERVER)]);
         assert!(problem.unwrap_err().cause.contains("no path"));
         assert_eq!(lan.tunnel_need(&Trust::everywhere(), &[ip(LAN)]), Ok(None));
-    }
-
-    #[test]
-    fn issuer_of_the_previous_release_must_encrypt_an_untrusted_path() {
-        let previous = |address, level: &str| Admission {
-            issuer_trust: None,
-            settings: toml::Table::from_iter([("encryption".into(), level.into())]),
-            ..admission(address, address)
-        };
-        assert_eq!(need(&previous(LAN_ISSUER, "off")), Ok(None));
-        assert!(need(&previous(SERVER, "off")).is_err());
-        assert!(matches!(
-            need(&previous(LAN_ISSUER, "preferred")),
-            Ok(Some(TunnelNeed::Issuer(_)))
-        ));
-    }
-
-    #[test]
-    fn host_of_the_previous_release_encrypts_where_it_must() {
-        for (issuer, host, level) in [
-            (LAN_ISSUER, LAN, EncryptionLevel::Off),
-            (LAN_ISSUER, SERVER, EncryptionLevel::Preferred),
-            (SERVER, LAN, EncryptionLevel::Preferred),
-        ] {
-            let mut reply = admission(issuer, issuer);
-            let needs_tunnel = reply.adapt_to_previous_release([ip(issuer), ip(host)]);
-            assert_eq!(needs_tunnel, level == EncryptionLevel::Preferred);
-            assert_eq!(EncryptionLevel::in_settings(&reply.settings), Some(level));
-        }
     }
 }

@@ -47,6 +47,7 @@ use ipnetwork::IpNetwork;
 use node_api::config::{Config, PublicAddress};
 use node_api::names::vtep_mac;
 use node_api::state_files::GOSSIP;
+use node_api::tunnels::EncryptionMode;
 use node_api::{Problem, TunnelKeys};
 use tokio::net::UdpSocket;
 use tokio::sync::{mpsc, watch};
@@ -157,6 +158,7 @@ pub(super) async fn run(inputs: SourceInputs) -> Result<(), Problem> {
         applied: daemon.output(),
         lanes: own.lanes.subscribe(),
         config,
+        mode: daemon.encryption(),
         rejections_logged_at: Instant::now(),
         rejections_logged: 0,
         reachability: AnsweringPeers::default(),
@@ -274,6 +276,7 @@ struct GossipDriver {
     applied: watch::Sender<AppliedGossip>,
     lanes: watch::Receiver<BTreeMap<NodeId, Lane>>,
     config: Config,
+    mode: EncryptionMode,
     rejections_logged_at: Instant,
     /// The count of rejected datagrams as of `rejections_logged_at`.
     rejections_logged: u64,
@@ -435,8 +438,9 @@ impl GossipDriver {
 
     /// Sends datagrams, through a relay where necessary. Drops any that have no path.
     async fn send(&self, datagrams: Vec<OutgoingDatagram>) {
+        let has_relays = self.mode.relayed_port(&self.config).is_some();
         for (to, bytes) in datagrams {
-            let Some(to) = nat::destination(to, &self.gossip, &self.config, &self.lanes.borrow())
+            let Some(to) = nat::destination(to, &self.gossip, has_relays, &self.lanes.borrow())
             else {
                 continue;
             };
@@ -467,6 +471,7 @@ impl GossipDriver {
             &self.gossip,
             &self.state_file,
             &self.config,
+            self.mode,
             &self.reachability,
             self.now(),
         );

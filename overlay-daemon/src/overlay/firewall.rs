@@ -49,6 +49,7 @@ use netlink::nft::{Chain, Element, Expr, Handle, Hook, IpFamily, Key, Op, Transa
 use node_api::channel::Kind;
 use node_api::config::{Config, Encryption, FastPath, MembershipKind};
 use node_api::names::MULTICAST_VNI_BIT;
+use node_api::tunnels::EncryptionMode;
 use node_api::{Guard, Node, contains};
 use node_host::tables::TABLE;
 
@@ -159,6 +160,7 @@ impl Firewall {
             let mut ranges = config.cluster_cidrs.iter();
             ranges.any(|range| contains(*range, route.dst))
         });
+        let mode = EncryptionMode::new(config, underlay.tunnels.is_some());
         let firewall = Self {
             // With `encryption = "required"`, the table in `wireguard::fail_closed` already drops
             // pod packets on the uplink.
@@ -170,7 +172,7 @@ impl Firewall {
             confinement: underlay.confinement.clone(),
             exits: underlay.exits.clone(),
             is_over_tailscale: underlay.vpn.as_ref().is_some_and(Vpn::is_tailscale),
-            ..Self::configured(own, &underlay.name, config)
+            ..Self::configured(own, &underlay.name, config, mode)
         };
         firewall.with_rules_id()
     }
@@ -183,18 +185,19 @@ impl Firewall {
         confinement: Option<Confinement>,
         exits: Exits,
         config: &Config,
+        mode: EncryptionMode,
     ) -> Self {
         let firewall = Self {
             confinement,
             exits,
-            ..Self::configured(own, uplink, config)
+            ..Self::configured(own, uplink, config, mode)
         };
         firewall.with_rules_id()
     }
 
     /// Fills in the fields that don't depend on the uplink's state.
-    fn configured(own: &Node, uplink: &str, config: &Config) -> Self {
-        let ports = config.guarded_ports().into_iter();
+    fn configured(own: &Node, uplink: &str, config: &Config, mode: EncryptionMode) -> Self {
+        let ports = mode.guarded_ports(config).into_iter();
         Self {
             pod_cidrs: own.pod_cidrs.clone(),
             masqueraded_cidrs: if config.masquerade {
@@ -211,13 +214,13 @@ impl Firewall {
             vni: config.vni,
             has_multicast: config.multicast,
             ports: ports.map(|(_, port)| port).collect(),
-            tunnel_port: config.tunnel_port(),
+            tunnel_port: mode.tunnel_port(config),
             bridge: config.bridge.clone(),
             uplink: uplink.to_owned(),
             probe_port: config.probe_port,
             status_port: config.http.map(|address| address.port()),
             connection_limit: config.connection_limit(),
-            has_relays: config.relayed_port().is_some(),
+            has_relays: mode.relayed_port(config).is_some(),
             has_forward_rules: config.forward_rules,
             has_services: config.services,
             may_have_service_proxy: config.membership == MembershipKind::Kubernetes,

@@ -180,7 +180,7 @@ impl Underlay {
             uses_vxlan: config.routing != Routing::Native,
             is_ipv6_enabled: DEVICES.map(|device| is_ipv6_enabled(config, device)),
             findings: Arc::default(),
-            tunnels: config.has_tunnels().then(Arc::default),
+            tunnels: None,
         })
     }
 
@@ -197,11 +197,15 @@ impl Underlay {
         }
     }
 
-    /// Returns a problem if `cidrs` includes an IPv6 range and the pod MTU is too small for IPv6.
-    /// The kernel disables IPv6 on such interfaces, so no pod could start.
-    pub fn small_mtu(&self, cidrs: &[IpNetwork], membership: MembershipKind) -> Option<Problem> {
+    /// Returns a problem if `cidrs` includes an IPv6 range and the pod MTU `left` is too small for
+    /// IPv6. The kernel disables IPv6 on such interfaces, so no pod could start.
+    pub fn small_mtu(
+        &self,
+        left: u32,
+        cidrs: &[IpNetwork],
+        membership: MembershipKind,
+    ) -> Option<Problem> {
         let range = cidrs.iter().find(|cidr| cidr.is_ipv6())?;
-        let left = self.overlay_mtu();
         if left >= MIN_IPV6_MTU {
             return None;
         }

@@ -43,8 +43,9 @@ produces!(super::Overlay: Option<devices::OwnKey>, counters::TunnelCounters, dem
 pub(super) fn start(context: &mut Context) -> Result<(), Error> {
     let config = context.config.clone();
     let state = context.state.clone();
+    let mode = state.encryption();
     let is_required = config.encryption == Encryption::Required;
-    if let Err(error) = fail_closed::apply_at_start(&config) {
+    if let Err(error) = fail_closed::apply_at_start(&config, mode) {
         if is_required {
             return Err(Error::Host(error.into()));
         }
@@ -59,14 +60,14 @@ pub(super) fn start(context: &mut Context) -> Result<(), Error> {
         );
         return Err(Error::Configuration(problem));
     }
-    if !config.has_tunnels() {
+    if !mode.has_tunnels() {
         return Ok(());
     }
     let key = keys::load_key(&config)?;
     keys::publish(&state, &key);
     context.spawn_endless(counters::run(state.output()));
     // This task watches hidden nodes, which only exist in clusters with relays.
-    if config.relayed_port().is_some() {
+    if mode.relayed_port(&config).is_some() {
         context.spawn_endless(silent_peers::run(state.clone()));
     }
     // With a static `nodes_file`, peers cannot learn a new key from this node.

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use cni::files;
 use node_api::config::Config;
+use node_api::tunnels::EncryptionMode;
 
 use super::context::Context;
 use super::problem::NodeProblem;
@@ -41,7 +42,10 @@ fn firewalld(context: &Context) -> Option<NodeProblem> {
 
 fn ufw(config: &Config) -> Option<NodeProblem> {
     let is_for_all = |opening: &Opening| matches!(opening, Opening::Access { from: None, .. });
-    if openings(config).iter().any(is_for_all) {
+    if openings(config, EncryptionMode::stored(config))
+        .iter()
+        .any(is_for_all)
+    {
         return None;
     }
     // Each rule has a line that ends with its source, its direction and its comment.

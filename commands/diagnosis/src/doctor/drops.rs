@@ -9,6 +9,7 @@ use node_api::Guard;
 use node_api::config::Config;
 use node_api::names::DEVICE;
 use node_api::status::drops::{CHECKSUM, CONNTRACK, OUTSIDE_VPN, REVERSE_PATH, VXLAN};
+use node_api::tunnels::EncryptionMode;
 
 use super::context::Context;
 use super::problem::NodeProblem;
@@ -99,8 +100,8 @@ fn explain_guard(guard: Guard, count: u64, config: &Config) -> NodeProblem {
         Guard::OverlayPorts => (
             format!(
                 "datagrams from {workload}s to the UDP ports {} of nodes",
-                config
-                    .guarded_ports()
+                EncryptionMode::stored(config)
+                    .guarded_ports(config)
                     .iter()
                     .map(|(_, port)| port)
                     .join(", ")

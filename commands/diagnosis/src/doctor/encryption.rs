@@ -9,6 +9,7 @@ use ipnetwork::IpNetwork;
 use node_api::Guard;
 use node_api::config::{Config, Encryption};
 use node_api::names::PROTOCOL;
+use node_api::tunnels::EncryptionMode;
 use node_host::tables::ENCRYPTION_TABLE;
 use overlay_daemon::inspect::{self, UntrustedPeers};
 
@@ -38,7 +39,7 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
         problems.extend(missing_reject_routes(context, &subnets));
         problems.extend(disabled_guards(config));
     }
-    (config.has_tunnels() || !problems.is_empty()).then_some(problems)
+    (EncryptionMode::stored(config).has_tunnels() || !problems.is_empty()).then_some(problems)
 }
 
 /// Returns an error for each of the guards `vxlan_source` and `uplink_source` that is disabled.

@@ -13,6 +13,7 @@ use itertools::Itertools;
 use netlink::{Handle, nft};
 use node_api::config::Config;
 use node_api::status::{Peer, PeerPath, Status};
+use node_api::tunnels::EncryptionMode;
 use overlay_daemon::inspect::{self, Uplink};
 
 use super::{Opening, expected_openings, firewalld, vpn};
@@ -71,7 +72,7 @@ fn find(
     let from_peers = packet_filter::packets_from_peers(&mut route, config, status);
     // A port with a source range is tested with a pod on the bridge, and any other port with a peer
     // on the uplink.
-    for opening in expected_openings(config, status) {
+    for opening in expected_openings(config, EncryptionMode::stored(config), status) {
         match &opening {
             Opening::Ports {
                 from: Some(range), ..

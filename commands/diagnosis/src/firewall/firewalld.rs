@@ -3,6 +3,7 @@
 use base::{IpFamily, Protocol};
 use ipnetwork::IpNetwork;
 use node_api::config::Config;
+use node_api::tunnels::EncryptionMode;
 
 use super::{Opening, openings};
 
@@ -48,7 +49,11 @@ fn accepting_rule(addresses: &str, protocol: Protocol, port: u16) -> String {
 /// The rich rules for the trusted zone. They close the host's ports to the cluster again, except
 /// for the daemon's ports. Containers in `own_cidrs` can still reach all ports, as they could on
 /// their runtime's bridge. Adding the rules in this order interrupts no traffic.
-pub fn trusted_rules(config: &Config, own_cidrs: &[IpNetwork]) -> Vec<String> {
+pub fn trusted_rules(
+    config: &Config,
+    mode: EncryptionMode,
+    own_cidrs: &[IpNetwork],
+) -> Vec<String> {
     let mut rules = Vec::new();
     if !config.has_overlay_source() {
         return rules;
@@ -56,7 +61,7 @@ pub fn trusted_rules(config: &Config, own_cidrs: &[IpNetwork]) -> Vec<String> {
     for cidr in own_cidrs {
         rules.push(format!("rule {ACCEPTING} {}accept", source(*cidr)));
     }
-    for opening in openings(config) {
+    for opening in openings(config, mode) {
         match opening {
             Opening::Ports {
                 protocol,

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use foreign_rules::UDP;
 use netlink::nft;
+use node_api::tunnels::EncryptionMode;
 use node_api::{Guard, node_addresses};
 use node_host::tables::TABLE;
 use overlay_daemon::inspect;
@@ -47,9 +48,8 @@ impl Tracer<'_> {
         if self.protocol() != UDP {
             return Step::Continue(());
         }
-        let guarded = self
-            .config
-            .guarded_ports()
+        let guarded = EncryptionMode::stored(self.config)
+            .guarded_ports(self.config)
             .into_iter()
             .find(|(_, port)| Some(*port) == self.packet.port);
         let Some((key, port)) = guarded else {

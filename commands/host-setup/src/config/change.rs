@@ -24,7 +24,7 @@ use super::file::check_not_kubernetes;
 use super::reload::RunningDaemon;
 use super::{advice, effects, encryption};
 use crate::settings::{Settings, UNIT_CONFIG};
-use crate::tunnels::{self, ENCRYPTION, TRUSTED_NETWORKS};
+use crate::tunnels::{self, TRUSTED_NETWORKS};
 use crate::{VERSION, firewall};
 
 /// A setting's key, and its new value as the operator typed it. A value of `None` removes the
@@ -79,7 +79,7 @@ pub async fn preview(
     change.check_not_overridden(settings)?;
     change.edits.retain(|(key, _)| {
         key.find(&old_values) != key.find(&values)
-            || running.is_some_and(|running| !is_applied(key, &new_config, &values, running))
+            || running.is_some_and(|running| key.find(running) != key.find(&values))
     });
     if !change.edits.is_empty() {
         new_config
@@ -112,24 +112,17 @@ impl Change {
         }
         let text = self.edit(&old_text)?;
         self.check_not_overridden(settings)?;
-        let mut new = load(&text, settings)?;
+        let new = load(&text, settings)?;
         new.check_mistakes().map_err(Failure::configuration)?;
         let warnings = check_files(&new)?;
         // The old file may be invalid, and this change may be the fix.
-        let mut old = settings.load().ok();
+        let old = settings.load().ok();
         let current = old.as_ref().unwrap_or(&new);
         let daemon = RunningDaemon::find(settings, current, &text).await?;
         let is_of_this_node = daemon.is_some()
             || (old_text.names_cluster() && is_node_file(&settings.config, current));
         if is_of_this_node && !self.options.force {
             check_safe_to_apply(daemon.as_ref(), old.as_ref(), &new).await?;
-        }
-        if is_of_this_node {
-            for config in old.iter_mut().chain([&mut new]) {
-                // `anticipate` fails if the host has no uplink. Ignore that error: the firewall
-                // rules are then derived from the settings and the tunnel marker alone.
-                let _ = tunnels::anticipate(config);
-            }
         }
 
         let is_edited = text.reveal() != old_text.reveal();
@@ -144,7 +137,7 @@ impl Change {
         }
         let outcome = async {
             if changes_firewall {
-                firewall::open(&new).await?;
+                firewall::open(&new, tunnels::expected_mode(&new)).await?;
             }
             self.reload(daemon, &new, &text).await
         };
@@ -249,7 +242,7 @@ impl Change {
         let wanted = Table::try_from(new)?;
         if self
             .keys()
-            .all(|key| is_applied(key, new, &wanted, applied))
+            .all(|key| key.find(&wanted) == key.find(applied))
         {
             return Ok("applied on this host");
         }
@@ -309,16 +302,6 @@ fn load(text: &ConfigText, settings: &Settings) -> Result<Config> {
         .map_err(Failure::configuration)
 }
 
-/// Whether the running daemon uses the new value of `key`. `wanted` is `new` as a table, and
-/// `applied` holds the daemon's settings.
-fn is_applied(key: &SettingKey, new: &Config, wanted: &Table, applied: &Table) -> bool {
-    // A daemon of the previous release reports "auto" as "off" or "preferred", so compare the
-    // encryption levels instead of the strings.
-    let has_level = key.top_level() == ENCRYPTION
-        && EncryptionLevel::in_settings(applied) == Some(new.encryption_level());
-    has_level || key.find(wanted) == key.find(applied)
-}
-
 /// The subject under which the daemon files its warnings about this setting. Subjects are stable
 /// across releases, so this also works with a daemon of another version.
 fn warning_subject(key: &SettingKey) -> Option<About> {
@@ -335,7 +318,7 @@ fn warning_subject(key: &SettingKey) -> Option<About> {
 async fn undo(old_text: &ConfigText, firewall_config: Option<&Config>) -> Result<()> {
     old_text.write_keeping_permissions()?;
     if let Some(config) = firewall_config
-        && let Err(failure) = firewall::open(config).await
+        && let Err(failure) = firewall::open(config, tunnels::expected_mode(config)).await
     {
         print_error(&format!("warning: cannot restore the firewall: {failure}"));
     }

@@ -3,11 +3,7 @@
 
 use cli_common::output::{Failure, Result};
 use diagnosis::api;
-use netlink::Handle;
-use node_api::Problem;
 use node_api::config::{Config, EncryptionLevel, SettingKey};
-use node_api::status::Status;
-use overlay_daemon::inspect;
 
 use crate::tunnels::{self, ENCRYPTION};
 
@@ -37,21 +33,8 @@ pub fn meaning(level: EncryptionLevel, new: &Config) -> String {
 /// Fails if the new configuration needs WireGuard and this node cannot start WireGuard. If the old
 /// configuration also fails this check, the change is allowed.
 pub async fn check_change(old: &Config, new: &Config) -> Result<()> {
-    // Without a running daemon the peers are unknown, so only this node's own addresses are
-    // checked.
     let status = api::status(old).await.ok();
-    let check = |config: &Config| -> std::result::Result<(), Problem> {
-        // Skip the check if there is no uplink. The daemon reports that problem itself.
-        let Ok(uplink) = inspect::uplink(&mut Handle::new()?, config) else {
-            return Ok(());
-        };
-        let trust = tunnels::trust(config, &uplink);
-        let addresses = status.iter().flat_map(Status::peer_addresses);
-        match trust.cause_among(&uplink.endpoints, addresses) {
-            Some(cause) => tunnels::check_possible(config, &trust, cause, tunnels::TRUST_IN_FILE),
-            None => Ok(()),
-        }
-    };
+    let check = |config| tunnels::check_need(config, status.as_ref(), tunnels::TRUST_IN_FILE);
     match check(new) {
         Err(problem) if check(old).is_ok() => Err(Failure::configuration(problem)),
         _ => Ok(()),

@@ -19,6 +19,7 @@ use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use netlink::Handle;
 use node_api::config::Config;
+use node_api::tunnels::EncryptionMode;
 use overlay_daemon::inspect::{self, Uplink};
 
 use super::Report;
@@ -84,20 +85,6 @@ pub(super) fn open(
     Ok(())
 }
 
-/// If firewalld runs, removes our rules that open this UDP port.
-pub(super) fn close_udp_port(port: u16) -> Result<()> {
-    let Some(mut firewalld) = Firewalld::connect()? else {
-        return Ok(());
-    };
-    let ending = format!(r#" port="{port}" protocol="udp" accept"#);
-    for (zone, rule) in firewalld.own_rules()? {
-        if rule.ends_with(&ending) {
-            firewalld.remove(&zone, ZoneItem::RichRule, &rule)?;
-        }
-    }
-    Ok(())
-}
-
 /// Whether firewalld runs, and one of our rules opens a port only on a VPN's addresses.
 pub(super) fn has_vpn_rules() -> Result<bool> {
     has_rule(|rule| rule.contains(" destination "))
@@ -145,13 +132,14 @@ fn port_rules(
 /// node CIDR.
 pub(super) fn restrict_trusted_zone(
     config: &Config,
+    mode: EncryptionMode,
     own_cidrs: &[IpNetwork],
     report: Report,
 ) -> Result<()> {
     let Some(mut firewalld) = Firewalld::connect()? else {
         return Ok(());
     };
-    let wanted = trusted_rules(config, own_cidrs);
+    let wanted = trusted_rules(config, mode, own_cidrs);
     let is_new = firewalld.add(TRUSTED_ZONE, ZoneItem::RichRule, &wanted)?;
     if own_cidrs.is_empty() {
         return Ok(());

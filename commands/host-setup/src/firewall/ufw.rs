@@ -80,31 +80,6 @@ fn missing<'a>(wanted: &'a [String], added: &str) -> Vec<&'a String> {
     wanted.iter().filter(is_missing).collect()
 }
 
-/// If ufw is enabled, deletes our rules that open this UDP port. A deleted rule may also have
-/// opened other ports, so call [`open`] first, which adds a new rule for the ports that are still
-/// needed.
-pub(super) fn close_udp_port(port: u16) -> Result<()> {
-    if !is_enabled()? {
-        return Ok(());
-    }
-    for rule in own_rules(&run_ufw("show added")?) {
-        if opens_udp_port(rule, port) {
-            delete(rule)?;
-            print(&format!("deleted in ufw: {rule}"))?;
-        }
-    }
-    Ok(())
-}
-
-/// Matches both `allow 1,2/udp` and `allow … port 1,2 proto udp`.
-fn opens_udp_port(rule: &str, port: u16) -> bool {
-    let before = rule
-        .strip_suffix("/udp")
-        .or(rule.strip_suffix(" proto udp"));
-    let ports = before.and_then(|before| before.rsplit(' ').next());
-    ports.is_some_and(|ports| ports.split(',').any(|it| it.parse() == Ok(port)))
-}
-
 /// Whether ufw is enabled, and one of our rules opens ports on a single interface.
 pub(super) fn has_vpn_rules() -> Result<bool> {
     has_rule(|rule| rule.contains(" in on "))
@@ -226,14 +201,6 @@ mod tests {
         assert!(is_set(directory, "ENABLED").is_err());
         let missing = format!("{directory}/ufw.conf");
         assert!(matches!(is_set(&missing, "ENABLED"), Ok(false)));
-    }
-
-    #[test]
-    fn udp_port_is_found_in_both_syntaxes() {
-        let opens = |rule| opens_udp_port(rule, 7951);
-        assert!(opens("allow 7946,7950,7951/udp"));
-        assert!(opens("allow in on wg0 to any port 7946,7951 proto udp"));
-        assert!(!opens("allow 7946,7950/udp") && !opens("allow 7951/tcp"));
     }
 
     #[test]

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use diagnosis::firewall::{Opening, openings};
 use itertools::Itertools;
 use node_api::config::{Config, Encryption, PublicAddress};
+use node_api::tunnels::EncryptionMode;
 
 use crate::install::next_step::{RELEASE_URL, sudo};
 use crate::summary::COMMAND_INDENT;
@@ -30,6 +31,12 @@ enum BinarySource {
 /// is encrypted, and which ports must be open. `vpn` is the configured uplink, if that is a VPN
 /// interface.
 pub fn conditions(config: &Config, vpn: Option<&str>, is_exposed: bool) -> String {
+    // An exposed node encrypts all traffic, so it needs no ports for unencrypted traffic.
+    let mode = if is_exposed {
+        EncryptionMode::Required
+    } else {
+        EncryptionMode::stored(config)
+    };
     let access = match config.direct_access.as_deref() {
         None | Some([]) => "hosts outside the cluster can reach only published ports".to_owned(),
         Some(networks) => format!(
@@ -51,7 +58,7 @@ pub fn conditions(config: &Config, vpn: Option<&str>, is_exposed: bool) -> Strin
          traffic {encryption}\n\
          firewalls between nodes must allow {}",
         config.cluster_cidrs.iter().join(", "),
-        ports_between_nodes(config, is_exposed)
+        ports_between_nodes(config, mode)
     );
     let public = match config.public_address {
         Some(PublicAddress::Address(ip)) => ip,
@@ -62,21 +69,16 @@ pub fn conditions(config: &Config, vpn: Option<&str>, is_exposed: bool) -> Strin
     };
     text += &format!(
         "\nthe router must forward UDP {} and TCP {} to this host",
-        config.public_ports(public).iter().join(", "),
+        mode.public_ports(config, public).iter().join(", "),
         config.gossip_port
     );
     text
 }
 
-fn ports_between_nodes(config: &Config, is_exposed: bool) -> String {
-    let mut config = config.clone();
-    // An exposed node encrypts all traffic, so leave out the ports for unencrypted traffic.
-    if is_exposed {
-        config.encryption = Encryption::Required;
-    }
+fn ports_between_nodes(config: &Config, mode: EncryptionMode) -> String {
     // An opening without `from` is for traffic from other nodes. The other openings are for traffic
     // from or to containers, so skip them.
-    openings(&config)
+    openings(config, mode)
         .into_iter()
         .filter_map(|opening| match opening {
             Opening::Ports {

@@ -53,10 +53,9 @@ pub fn check_tunnels(
     uplink: &Uplink,
     admission: &Admission,
 ) -> std::result::Result<Option<TunnelNeed>, Problem> {
-    let trust = tunnels::trust(config, uplink);
-    let need = admission.tunnel_need(&trust, &uplink.endpoints)?;
+    let need = admission.tunnel_need(&uplink.trust, &uplink.endpoints)?;
     if let Some(need) = need {
-        tunnels::check_possible(config, &trust, need, tunnels::TRUST_AT_JOIN)?;
+        tunnels::check_possible(config, &uplink.trust, need, tunnels::TRUST_AT_JOIN)?;
     }
     Ok(need)
 }

@@ -4,6 +4,7 @@ use cli_common::output::{Failure, Result, print, print_error};
 use diagnosis::doctor::check_kernel_usable;
 use node_api::Problem;
 use node_api::config::{Config, ConfigText, PublicAddress};
+use node_api::tunnels::EncryptionMode;
 use overlay_daemon::commands::{
     Admission, Introduction, Token, TunnelNeed, end_installation, find_public_address,
     preview_admission, request_admission, resolve_reach, vpn_to_issuer,
@@ -65,8 +66,8 @@ pub async fn join_as_new(
     {
         print_error(&format!("warning: {problem}"));
     }
-    let (mut text, mut config) = draft.complete(&admission.settings).map_err(unsuitable)?;
-    config.has_automatic_tunnels = need.is_some();
+    let (mut text, config) = draft.complete(&admission.settings).map_err(unsuitable)?;
+    let mode = EncryptionMode::new(&config, need.is_some());
     if is_host_name {
         text.mark_name_as_generated();
     }
@@ -76,16 +77,20 @@ pub async fn join_as_new(
     match attempt {
         // The configuration is unchanged, so don't stop the daemon: without the unit, nothing would
         // start it again.
-        Some(attempt) if !has_unit(settings) && *attempt == config => {
+        Some(attempt)
+            if !has_unit(settings)
+                && *attempt == config
+                && EncryptionMode::stored(attempt) == mode =>
+        {
             return Ok(false);
         }
         Some(attempt) => service::stop_daemon(settings, attempt).await?,
-        None => check_ports_free(&config).await.map_err(unsuitable)?,
+        None => check_ports_free(&config, mode).await.map_err(unsuitable)?,
     }
     let test_ports = async {
         // Open the firewall first, or a closed port would make this host appear to be behind NAT.
-        launcher.open_firewall(&config).await?;
-        Result::Ok(find_public_address(token, &admission, &config).await?)
+        launcher.open_firewall(&config, mode).await?;
+        Result::Ok(find_public_address(token, &admission, &config, mode).await?)
     };
     let public_address = test_ports.await.inspect_err(|_| close_firewall(&config))?;
     set_public_address(&mut text, public_address.as_ref())?;
@@ -98,7 +103,7 @@ pub async fn join_as_new(
         print(remark)?;
     }
     let role = Role::Joining(admission.nodes.min(AWAITED_PEERS));
-    let has_tunnels = config.has_tunnels();
+    let has_tunnels = mode.has_tunnels();
     let new = NewConfig { text, has_tunnels };
     launcher.run(Some(&new), role).await?;
     Ok(true)

@@ -3,6 +3,7 @@
 
 use cli_common::output::{Failure, Result, print, print_error};
 use itertools::Itertools;
+use netlink::Handle;
 use node_api::config::{Config, ConfigText, MembershipKind, Secret};
 use node_api::status::{PeerState, Status};
 use node_host::host_addresses;
@@ -10,7 +11,7 @@ use overlay_daemon::commands::{
     AdmittedAs, InstallationState, Introduction, Token, end_installation, installation_state,
     request_admission,
 };
-use overlay_daemon::inspect::applied_keys;
+use overlay_daemon::inspect::{self, applied_keys};
 use toml::Table;
 
 use super::admission::{accept_name, check_tunnels, is_host_name, keep_encryption};
@@ -152,7 +153,7 @@ impl Repair<'_> {
                 _ => None,
             },
             has_gossip_key,
-            needs_tunnel: !is_known && keeps_networks && tunnels::is_exposed(config),
+            needs_tunnel: !is_known && keeps_networks && !tunnels::trust(config).is_trusting(),
         };
         let mut admission = request_admission(token, &host).await?;
         keep_encryption(config, &mut admission);
@@ -187,7 +188,7 @@ impl Repair<'_> {
         if host.is_host_name && !is_member {
             text.mark_name_as_generated();
         }
-        let mut admitted = text.parse(host_addresses).map_err(Failure::configuration)?;
+        let admitted = text.parse(host_addresses).map_err(Failure::configuration)?;
         if !is_member && !has_gossip_key && admitted.cluster_identity() != config.cluster_identity()
         {
             return Err(other_cluster(settings));
@@ -196,7 +197,7 @@ impl Repair<'_> {
         // repaired even if WireGuard is unavailable.
         let mut has_tunnels = false;
         if !is_member || values.contains_key(ENCRYPTION) {
-            let need = tunnels::anticipate(&mut admitted)
+            let need = inspect::uplink(&mut Handle::new()?, &admitted)
                 .and_then(|uplink| check_tunnels(&admitted, &uplink, &admission));
             has_tunnels = need.map_err(Failure::configuration)?.is_some();
         }

@@ -4,9 +4,8 @@
 use std::time::{Duration, Instant, SystemTime};
 
 use cli_common::output::{Failure, Result, print, print_error};
-use diagnosis::{api, client};
-use node_api::config::{Config, ConfigText};
-use overlay_daemon::commands::detach_abandoned_stubs;
+use diagnosis::api;
+use node_api::config::Config;
 use tokio::time::sleep;
 
 use super::baseline::Baseline;
@@ -21,8 +20,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub struct Restart<'a> {
     pub config: &'a Config,
     pub previous: &'a Previous,
-    /// The configuration file before the upgrade, if the upgrade has edited it.
-    pub old_text: Option<ConfigText>,
     /// Whether the node was ready before the upgrade.
     pub was_ready: bool,
     pub timeout: Duration,
@@ -39,7 +36,7 @@ impl Restart<'_> {
         };
         // Reinstall the previous binaries before reading the log, which gives journald time to
         // store the daemon's last messages.
-        let installed = self.previous.exists().then(|| self.install_previous());
+        let installed = self.previous.exists().then(|| self.previous.install());
         for line in daemon_log(start, &["--lines=15"]).lines() {
             print_error(&format!("log: {line}"));
         }
@@ -106,17 +103,10 @@ impl Restart<'_> {
         })
     }
 
-    /// Rolls back: reinstalls the previous binaries and configuration, and restarts the daemon.
+    /// Rolls back: reinstalls the previous binaries, and restarts the daemon.
     pub async fn go_back(&self) -> Result<()> {
-        self.install_previous()?;
+        self.previous.install()?;
         self.start_previous().await
-    }
-
-    fn install_previous(&self) -> Result<()> {
-        if let Some(text) = &self.old_text {
-            text.write_keeping_permissions()?;
-        }
-        self.previous.install()
     }
 
     async fn start_previous(&self) -> Result<()> {
@@ -124,17 +114,6 @@ impl Restart<'_> {
         let started = self.start_daemon().await;
         started.map_err(|symptom| Failure::new(format!("their daemon {symptom}")))?;
         self.previous.remove();
-        remove_killed_programs(self.config).await;
         Baseline::remove(self.config)
-    }
-}
-
-/// If a newer daemon was killed, detaches the eBPF programs that it left behind. A failure is
-/// printed but not returned, because the leftover programs only keep connections on the slow path.
-pub async fn remove_killed_programs(config: &Config) {
-    let daemon = client::daemon_process(&config.run_dir).await;
-    let daemon = daemon.map(|process| process.as_raw().cast_unsigned());
-    if let Err(problem) = detach_abandoned_stubs(config, daemon) {
-        print_error(&problem.to_string());
     }
 }

@@ -83,7 +83,6 @@ fn apply(facts: &mut Facts, word: &str) {
         "trusts" => facts.trusted_networks = Some(cidrs(value)),
         "vpn" => facts.vpn_ranges = cidrs(value),
         "peer" => some(&mut facts.daemon).peer_addresses = vec![value.parse().unwrap()],
-        "client" => some(&mut facts.daemon).unlisted_clients = vec![value.parse().unwrap()],
         "multicast" => some(&mut facts.cluster).multicast = true,
         "native" => some(&mut facts.cluster).native_routing = true,
         "obstacle" => some(&mut facts.cluster).tunnel_obstacle = Some(value.into()),
@@ -178,7 +177,7 @@ fn plan_upgrades_creates_and_joins_in_order() {
         ("", "member hidden old", "upgrade h1"),
         ("", "fresh | member old | member", "upgrade h2, join h1 via h2"),
         ("", "member old-daemon | member old-plugins", "upgrade h1, upgrade h2"),
-        ("", "member old installed=0.6.0 running=0.6.0 containers", "upgrade h1"),
+        ("", "member old installed=0.7.0 running=0.7.0 containers", "upgrade h1"),
         ("", "member old installed=0.0.9 running=0.0.9 plugins=0.0.9", "upgrade h1"),
         // A host whose last upgrade did not finish is upgraded before any other host.
         ("", "member old | member unfinished", "upgrade h2, upgrade h1"),
@@ -210,7 +209,7 @@ fn plan_upgrades_creates_and_joins_in_order() {
         ("encrypt", "member | member tunnels | member encrypted | fresh",
             "starttunnels h1, requireencryption h1, requireencryption h2, join h4 via h1"),
         ("encrypt", "member encrypted knows=h9", ""),
-        ("downgrade", "member old binaries=0.6.0 | member old crashing binaries=0.6.0 | member installed=0.6.0 running=0.6.0 binaries=0.6.0",
+        ("downgrade", "member old binaries=0.7.0 | member old crashing binaries=0.7.0 | member installed=0.7.0 running=0.7.0 binaries=0.7.0",
             "downgrade h2, downgrade h1"),
         ("init cidr=10.48.0.0/12", "no-range | routes=10.42.0.0/16", "create h1, join h2 via h1"),
     ];
@@ -234,9 +233,9 @@ fn unsuitable_hosts_and_options_are_refused_with_the_cause() {
         ("", "member packaged crashing", "h1: its daemon keeps exiting"),
         ("", "member knows=h2,h3,h4 shared=routing | member", "all nodes must agree on \"routing\": also list h3, h4,"),
         ("encrypt", "member knows=h2", "all nodes must agree on \"encryption\": also list h2,"),
-        ("downgrade", "member binaries=0.5.0", "h1: the binaries for this host are version 0.5.0"),
+        ("downgrade", "member binaries=0.6.0", "h1: the binaries for this host are version 0.6.0"),
         ("downgrade", "member binaries=99.0.0", "h1: the binaries for this host are version 99.0.0"),
-        ("downgrade", "member packaged binaries=0.6.0", "h1: it has a package of another version: install 0.6.0"),
+        ("downgrade", "member packaged binaries=0.7.0", "h1: it has a package of another version: install 0.7.0"),
         ("downgrade", "member | fresh", "h2: it is no node of a cluster"),
         ("", "member | member standing=ended", "h2: it was removed"),
         ("", "member | member node=h1", "h2: it has the same node name as h1"),
@@ -244,14 +243,14 @@ fn unsuitable_hosts_and_options_are_refused_with_the_cause() {
         ("init", "member unconfigured", "h1: it belongs to a cluster that `heddle init` did not"),
         ("", "member running=0.100.0", "h1: it has Heddle 0.100.0, which is newer"),
         ("init", "member unconfigured stopped installed=99.0.0", "h1: it has Heddle 99.0.0"),
-        ("", "member old | member old installed=0.0.9 containers", "h2: it has Heddle 0.0.9 and running containers: upgrade it to 0.6.0 first, or stop its containers"),
-        ("", "member old-daemon running=0.0.9 containers", "h1: it has Heddle 0.0.9 and running"),
+        ("", "member old | member old installed=0.0.9 containers", "h2: it has Heddle 0.0.9 and running containers: upgrade it to 0.7.0 first, or stop its containers"),
+        ("", "member old-daemon running=0.6.0 containers", "h1: it has Heddle 0.6.0 and running"),
         ("", "member stopped installed=0.0.9 containers", "h1: it has Heddle 0.0.9 and running"),
         ("", "member packaged installed=0.0.9 containers", "h1: it has Heddle 0.0.9 and running"),
         ("init", "fresh plugins=0.0.9 containers", "h1: it has Heddle 0.0.9 and running"),
-        ("", "member packaged installed=0.6.0", "h1: it has a package of another version"),
-        ("", "member packaged running=0.6.0", "h1: it has a package of another version"),
-        ("init", "fresh | binaries=0.6.0", "h2: the binaries for this host are version 0.6.0"),
+        ("", "member packaged installed=0.7.0", "h1: it has a package of another version"),
+        ("", "member packaged running=0.7.0", "h1: it has a package of another version"),
+        ("init", "fresh | binaries=0.7.0", "h2: the binaries for this host are version 0.7.0"),
         ("init", "fresh | no-systemd", "h2: it does not run systemd"),
         ("", "member old no-systemd", "h1: it does not run systemd"),
         ("init encrypt", "member standing=new", "h1: it is in a cluster already, whose settings differ from --encrypt"),
@@ -265,19 +264,6 @@ fn unsuitable_hosts_and_options_are_refused_with_the_cause() {
     for (options, hosts, expected) in table {
         let refusal = planned(options, hosts).expect_err(hosts).to_string();
         assert!(refusal.starts_with(expected), "{hosts}: {refusal}");
-    }
-}
-
-#[test]
-fn direct_access_is_set_before_the_first_upgrade() {
-    let old = "member old installed=0.6.0 running=0.6.0 own=direct_access";
-    let hosts = format!("{old} | {old} client=192.0.2.9 | member own=direct_access");
-    let steps = planned("set=direct_access=192.0.2.0/24", &hosts).unwrap();
-    let expected = "setaccess h1, setaccess h2, upgrade h1, upgrade h2, configure";
-    assert!(steps.starts_with(expected), "{steps}");
-    for options in ["", "set=direct_access=[]"] {
-        let refusal = planned(options, &hosts).unwrap_err().to_string();
-        assert!(refusal.starts_with("h2: containers have"), "{refusal}");
     }
 }
 

@@ -1,9 +1,7 @@
 //! Key queries: a node that replaces its WireGuard key asks its peers whether they have learned the
 //! new key.
 //!
-//! A key query is a [summary query](super::summary) whose padding starts with the public key. A
-//! daemon that is too old to support key queries therefore replies with its summary. That reply at
-//! least shows that the daemon is running.
+//! A key query is a [summary query](super::summary) whose padding starts with the public key.
 
 use super::{HEADER_LENGTH, Kind, summary};
 
@@ -12,8 +10,6 @@ use super::{HEADER_LENGTH, Kind, summary};
 pub enum Answer {
     Known,
     Unknown,
-    /// The peer's daemon is too old to support key queries.
-    Unsupported,
 }
 
 pub fn query(id: u64, key: &[u8; 32]) -> Vec<u8> {
@@ -36,9 +32,6 @@ pub fn reply(id: u64, is_known: bool) -> Vec<u8> {
 /// Parses the response to a key query into the query's id and the answer. Returns `None` for any
 /// other datagram.
 pub fn answer(bytes: &[u8]) -> Option<(u64, Answer)> {
-    if let Some((id, _)) = Kind::SummaryReply.split(bytes) {
-        return Some((id, Answer::Unsupported));
-    }
     match Kind::KeyReply.split(bytes)? {
         (id, [1, ..]) => Some((id, Answer::Known)),
         (id, _) => Some((id, Answer::Unknown)),
@@ -58,7 +51,7 @@ mod tests {
         for (response, expected) in [
             (reply(7, true), Some((7, Answer::Known))),
             (reply(7, false), Some((7, Answer::Unknown))),
-            (summary::reply(7, b"{}"), Some((7, Answer::Unsupported))),
+            (summary::reply(7, b"{}"), None),
             (bytes, None),
         ] {
             assert_eq!(answer(&response), expected);

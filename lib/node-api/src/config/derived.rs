@@ -69,7 +69,7 @@ impl Config {
     /// Whether the operator has not said who may reach the pods directly. That is the case if
     /// `direct_access` is unset. It is also the case if the list is empty although the underlay's
     /// routers have routes to the pods.
-    pub fn leaves_access_unstated(&self) -> bool {
+    fn leaves_access_unstated(&self) -> bool {
         let listed = self.direct_access.as_ref();
         listed.is_none_or(|listed| listed.is_empty() && self.is_routed())
     }
@@ -85,18 +85,5 @@ impl Config {
         let is_enabled = self.masquerade && !self.disabled_guards.contains(&Guard::ConnectionLimit);
         let limit = self.max_connections_per_pod;
         (is_enabled && limit > 0).then_some(limit)
-    }
-
-    /// The UDP ports that the guard `overlay_ports` protects, with their keys.
-    pub fn guarded_ports(&self) -> Vec<(&'static str, u16)> {
-        let mut ports = vec![
-            ("vxlan_port", self.vxlan_port),
-            ("probe_port", self.probe_port),
-        ];
-        if self.membership == MembershipKind::Gossip {
-            ports.push(("gossip_port", self.gossip_port));
-        }
-        ports.extend(self.tunnel_port().map(|port| ("wireguard_port", port)));
-        ports
     }
 }

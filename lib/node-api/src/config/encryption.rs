@@ -1,10 +1,8 @@
-//! The `encryption` setting, and the decision whether the node runs WireGuard.
+//! The `encryption` setting, and the other settings that demand or rule out WireGuard.
 
 use serde::{Deserialize, Serialize};
 
-use super::{Config, MembershipKind};
-use crate::state_files::WIREGUARD_IN_USE;
-use crate::trust::configured_exposure;
+use super::{Config, MembershipKind, PublicAddress};
 
 /// Which traffic between nodes is encrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,6 +42,17 @@ impl EncryptionLevel {
     }
 }
 
+/// A setting that makes a node encrypt the traffic to all peers, whatever their addresses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ExposingSetting {
+    #[error(r#""encryption" is "required""#)]
+    Required,
+    #[error("this node is behind NAT")]
+    Hidden,
+    #[error(r#""trusted_networks" is empty"#)]
+    NoTrustedNetworks,
+}
+
 /// A setting that keeps a node from starting WireGuard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TunnelObstacle {
@@ -68,20 +77,28 @@ impl Config {
         }
     }
 
-    /// Whether the node has WireGuard devices.
-    pub fn has_tunnels(&self) -> bool {
-        self.encryption == Encryption::Required || self.has_automatic_tunnels
+    pub fn exposing_setting(&self) -> Option<ExposingSetting> {
+        if self.encryption == Encryption::Required {
+            Some(ExposingSetting::Required)
+        } else if self.public_address == Some(PublicAddress::Hidden) {
+            Some(ExposingSetting::Hidden)
+        } else if self.trusted_networks.as_ref().is_some_and(Vec::is_empty) {
+            Some(ExposingSetting::NoTrustedNetworks)
+        } else {
+            None
+        }
     }
 
-    /// The UDP port of WireGuard on the underlay; `None` if the node has no tunnels.
-    pub fn tunnel_port(&self) -> Option<u16> {
-        self.has_tunnels().then_some(self.wireguard_port)
+    /// The port that no other setting may use. With `"auto"`, a clash leaves the configuration
+    /// valid, and is only a [`TunnelObstacle`].
+    pub(super) fn required_tunnel_port(&self) -> Option<u16> {
+        (self.encryption == Encryption::Required).then_some(self.wireguard_port)
     }
 
     /// The setting, if any, that keeps this node from starting WireGuard.
     ///
     /// Multicast and egress addresses only work between nodes whose traffic is unencrypted. A node
-    /// that is not [trusting](crate::trust) would encrypt all its traffic, so these two features
+    /// that is not trusting (see `trust`) would encrypt all its traffic, so these two features
     /// are obstacles only if `is_trusting` is false.
     pub fn tunnel_obstacle(&self, is_trusting: bool) -> Option<TunnelObstacle> {
         let port = self.wireguard_port;
@@ -103,16 +120,5 @@ impl Config {
         } else {
             self.has_egress().then_some(TunnelObstacle::Egress)
         }
-    }
-
-    /// Sets [`Self::has_automatic_tunnels`] from the settings and from the file
-    /// [`WIREGUARD_IN_USE`], which the daemon creates when it starts WireGuard.
-    pub(super) fn add_automatic_tunnels(&mut self) {
-        self.has_automatic_tunnels = if WIREGUARD_IN_USE.path(&self.state_dir).exists() {
-            // Keep tunnels that are already in use, even if multicast was enabled afterwards.
-            self.tunnel_obstacle(true).is_none()
-        } else {
-            configured_exposure(self).is_some() && self.tunnel_obstacle(false).is_none()
-        };
     }
 }

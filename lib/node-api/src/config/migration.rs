@@ -6,7 +6,7 @@
 //!   environment variables, and `heddle config check` prints them for scripts that read its output.
 //! - `heddle join` of 0.4.0 did not add a comment to mark a generated `node_name`.
 //! - Up to 0.6.0, `encryption` could be `"off"` or `"preferred"`. These values stay in the file,
-//!   because 0.6.0 could not read `"auto"` after a rollback. See [`encryption_overrides`].
+//!   and joining hosts still write `"preferred"`. See [`encryption_overrides`].
 
 use std::path::Path;
 

@@ -13,7 +13,6 @@ use super::host::{self, Host};
 use super::validate::{check_interface_name, invalid};
 use super::{Config, MembershipKind, SOCKET};
 use crate::names::{DEVICES, TUNNELS};
-use crate::trust::configured_exposure;
 use crate::view::validate_pod_cidr;
 use crate::{Problem, contains};
 
@@ -160,7 +159,7 @@ impl Config {
             let cause = "0 is not a valid port";
             return Err(invalid("wireguard_port", cause, "write 1 to 65535"));
         }
-        let Some((cause, obstacle)) = configured_exposure(self).zip(self.tunnel_obstacle(false))
+        let Some((cause, obstacle)) = self.exposing_setting().zip(self.tunnel_obstacle(false))
         else {
             return Ok(());
         };

@@ -33,7 +33,7 @@ impl Config {
             ("probe_port", Some(self.probe_port)),
             ("metrics_port", self.metrics_port),
             ("http", self.http.map(|address| address.port())),
-            ("wireguard_port", self.tunnel_port()),
+            ("wireguard_port", self.required_tunnel_port()),
         ]
         .into_iter();
         match others.find(|(_, other)| *other == Some(port)) {

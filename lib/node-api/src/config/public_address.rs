@@ -1,4 +1,4 @@
-//! The value of `public_address`, and the ports that a node behind NAT needs.
+//! The value of `public_address`, and whether a node behind NAT can use relays.
 //!
 //! A *relay* is an elector that forwards the encrypted packets of two nodes that cannot reach each
 //! other. Relayed packets use *transit addresses*, which are in `TRANSIT_PREFIX` and exist only
@@ -14,7 +14,6 @@ use serde::{Deserialize, Serialize};
 use super::host::{self, Host};
 use super::validate::invalid;
 use super::{Config, MembershipKind};
-use crate::trust::Trust;
 use crate::view::is_host;
 use crate::{Problem, overlap};
 
@@ -87,13 +86,6 @@ impl fmt::Display for PublicAddress {
 }
 
 impl Config {
-    /// The UDP port of the WireGuard device for relayed packets; `None` if this node has no tunnels
-    /// or the cluster cannot have relays.
-    pub fn relayed_port(&self) -> Option<u16> {
-        let is_in_use = self.has_tunnels() && self.supports_relays();
-        is_in_use.then(|| self.wireguard_port + RELAYED_PORT_OFFSET)
-    }
-
     /// Whether nodes with this configuration can use relays once they run WireGuard. If the relayed
     /// port or the transit addresses are used for something else, the configuration is still valid,
     /// but relays are unavailable.
@@ -111,19 +103,6 @@ impl Config {
                 .cluster_cidrs
                 .iter()
                 .any(|range| overlap(*range, TRANSIT_PREFIX))
-    }
-
-    /// The UDP ports that a NAT router with the address `public` must forward to this node.
-    pub fn public_ports(&self, public: IpAddr) -> Vec<u16> {
-        let may_be_plain = Trust::new(self, &[public], &[]).is_trusting();
-        let mut ports = vec![self.gossip_port];
-        if self.has_tunnels() || !may_be_plain {
-            ports.push(self.wireguard_port);
-        }
-        if may_be_plain {
-            ports.push(self.vxlan_port);
-        }
-        ports
     }
 
     pub(super) fn validate_public_address(&self) -> Result<(), Problem> {

@@ -393,16 +393,6 @@ fn trusting_no_network_is_a_mistake_if_tunnels_cannot_start() {
 }
 
 #[test]
-fn router_forwards_only_the_ports_in_use() {
-    let mut config = load(GOOD).unwrap();
-    let [private, public] = ["10.0.0.1", "192.0.2.1"].map(|ip| ip.parse().unwrap());
-    assert_eq!(config.public_ports(private), [7946, 8472]);
-    assert_eq!(config.public_ports(public), [7946, 7950]);
-    config.has_automatic_tunnels = true;
-    assert_eq!(config.public_ports(private), [7946, 7950, 8472]);
-}
-
-#[test]
 fn errors_name_the_file_the_line_and_the_key() {
     for (lines, expected) in [
         ("bridge = “br0”", "line 6: \"bridge\": this is not TOML"),

@@ -159,7 +159,10 @@ impl Config {
         ];
         // Check a feature's ports only if it is enabled. Otherwise its default port could
         // invalidate configurations that predate the feature.
-        ports.extend(self.tunnel_port().map(|port| ("wireguard_port", port)));
+        ports.extend(
+            self.required_tunnel_port()
+                .map(|port| ("wireguard_port", port)),
+        );
         for (index, (key, port)) in ports.iter().enumerate() {
             if *port == 0 {
                 return Err(invalid(key, "0 is not a valid port", "write 1 to 65535"));

@@ -7,7 +7,8 @@ use ipnetwork::IpNetwork;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::config::{BgpPeer, Config, Encryption, PeerAddress};
+use crate::config::{BgpPeer, PeerAddress};
+use crate::tunnels::EncryptionMode;
 
 /// The encryption of packets between pods.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,29 +29,6 @@ pub struct EncryptionState {
     /// Changes with the key of any node, and with relays. Events are derived from it.
     #[serde(skip)]
     pub keys_hash: u64,
-}
-
-/// Which traffic WireGuard carries on a node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Serialize, Deserialize)]
-#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-#[serde(rename_all = "lowercase")]
-pub enum EncryptionMode {
-    /// None: `encryption` is `"auto"`, and WireGuard is not in use.
-    Off,
-    /// Only traffic that needs encryption: `encryption` is `"auto"`.
-    Preferred,
-    /// All: `encryption` is `"required"`.
-    Required,
-}
-
-impl EncryptionMode {
-    pub fn of(config: &Config) -> Self {
-        match config.encryption {
-            Encryption::Required => Self::Required,
-            Encryption::Auto if config.has_tunnels() => Self::Preferred,
-            Encryption::Auto => Self::Off,
-        }
-    }
 }
 
 /// Where this node may send unencrypted packets.

@@ -28,7 +28,7 @@ fn recorded_conflists_are_rendered_unchanged() {
         let mut config =
             Config::parse(&settings, &file, toml::Table::new(), host_addresses).unwrap();
         config.cni_conf_dir = etc.join("cni/net.d");
-        let conflist = Conflist::new(&config);
+        let conflist = Conflist::new(&config, EncryptionMode::new(&config, false));
         let old = conflist.stored();
         let pod_cidrs = conflist.cidrs_of(&old);
         assert_eq!(pod_cidrs.len(), 2, "{recording}");
@@ -57,7 +57,11 @@ fn ingress_qdisc_is_left_to_other_plugins_that_need_it() {
                 chained_plugins,
                 ..Config::default()
             };
-            let rendered = Conflist::new(&config).render(&networks(&["10.32.1.0/24"]), 1420, &old);
+            let rendered = Conflist::new(&config, EncryptionMode::new(&config, false)).render(
+                &networks(&["10.32.1.0/24"]),
+                1420,
+                &old,
+            );
             let has_clsact = rendered["plugins"][0]["clsact"] == true;
             assert_eq!(has_clsact, expected, "{encryption:?}, {fast_path:?}, {old}");
         }
@@ -82,7 +86,8 @@ fn optional_keys_and_entries_are_written() {
     let foreign = json!({"type": "istio-cni", "unknown": [null]});
     let old = json!({"plugins": [foreign]});
     let pod_cidrs = networks(&["10.32.1.0/24"]);
-    let rendered = Conflist::new(&config).render(&pod_cidrs, 1450, &old);
+    let rendered =
+        Conflist::new(&config, EncryptionMode::new(&config, false)).render(&pod_cidrs, 1450, &old);
     let mut bridge = json!({
         "type": "heddle-bridge",
         "bridge": "cbr0",
@@ -119,6 +124,7 @@ fn optional_keys_and_entries_are_written() {
     let keys = bridge.as_object_mut().unwrap();
     keys.remove("sourceExemptions");
     keys.remove("capabilities");
-    let rendered = Conflist::new(&config).render(&pod_cidrs, 1450, &old);
+    let rendered =
+        Conflist::new(&config, EncryptionMode::new(&config, false)).render(&pod_cidrs, 1450, &old);
     assert_eq!(rendered["plugins"][0], bridge);
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::core::conditions::{Conditions, Impact};
-use crate::core::{Error, produces};
+use crate::core::{Error, Feature, produces};
 
 /// A feature that reports a problem until its output says that it has started.
 #[derive(Debug)]

@@ -141,7 +141,6 @@ pub(super) fn check(old: &Config, new: &Config, usage: &Usage) -> Result<(), Pro
         previous_devices: _,
         key_rotation_days: _,
         trusted_networks: _,
-        has_automatic_tunnels: _,
         fast_path: _,
         automatic_electors: _,
         quarantine_seconds: _,

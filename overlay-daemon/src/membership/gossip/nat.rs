@@ -10,6 +10,7 @@ use itertools::Itertools;
 use node_api::Severity;
 use node_api::config::{Config, PublicAddress};
 use node_api::status::{About, Warning};
+use node_api::tunnels::EncryptionMode;
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
 
@@ -23,16 +24,13 @@ use crate::peers::send_from;
 pub(super) fn destination(
     to: SocketAddr,
     gossip: &Gossip,
-    config: &Config,
+    has_relays: bool,
     lanes: &BTreeMap<NodeId, Lane>,
 ) -> Option<SocketAddr> {
     let on_lane = |id: NodeId, lane: &Lane| SocketAddr::new(id.address(*lane), to.port());
     // The state machine does not choose the lane of a transit address, so fill it in here.
-    // `relayed_port` is `None` if this node cannot use relays.
     if let Some((_, id)) = transit::split(to.ip()) {
-        return config
-            .relayed_port()
-            .map(|_| on_lane(id, lanes.get(&id).unwrap_or(&Lane::DIRECT)));
+        return has_relays.then(|| on_lane(id, lanes.get(&id).unwrap_or(&Lane::DIRECT)));
     }
     if lanes.is_empty() {
         return Some(to);
@@ -177,6 +175,7 @@ pub(super) fn note(gossip: &Gossip, config: &Config) -> Option<String> {
 pub(super) fn unexpected_translation(
     gossip: &Gossip,
     config: &Config,
+    mode: EncryptionMode,
     now: Time,
 ) -> Option<Warning> {
     let seen = gossip.seen_at(now)?;
@@ -190,7 +189,7 @@ pub(super) fn unexpected_translation(
     );
     let remedy = format!(
         "set \"public_address\" to \"{seen}\" if the router forwards the UDP ports {}, or else to \"none\", which requires WireGuard",
-        config.public_ports(seen).iter().join(", ")
+        mode.public_ports(config, seen).iter().join(", ")
     );
     Some(Warning::new(
         About::ADDRESSES,

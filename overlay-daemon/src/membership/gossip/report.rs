@@ -11,6 +11,7 @@ use ipnetwork::IpNetwork;
 use jiff::Timestamp;
 use node_api::config::Config;
 use node_api::status::Warning;
+use node_api::tunnels::EncryptionMode;
 use node_api::view::InvalidNode;
 use node_api::{Node, Problem, Severity};
 
@@ -34,6 +35,7 @@ pub(super) fn membership(
     gossip: &Gossip,
     state_file: &GossipFile,
     config: &Config,
+    mode: EncryptionMode,
     reachability: &AnsweringPeers,
     now: Time,
 ) -> Membership {
@@ -64,7 +66,7 @@ pub(super) fn membership(
         ..Membership::default()
     };
     membership.problems.extend(state_file.problem().cloned());
-    let translation = nat::unexpected_translation(gossip, config, now);
+    let translation = nat::unexpected_translation(gossip, config, mode, now);
     membership
         .problems
         .extend(claim_problem(gossip, config, translation.as_ref(), now));
@@ -91,8 +93,8 @@ pub(super) fn membership(
     );
     // `relayed_port` is only set on a node that can use relays. This step comes last because it
     // reads the peers in `membership`.
-    membership.transit = config
-        .relayed_port()
+    membership.transit = mode
+        .relayed_port(config)
         .map(|_| Arc::new(nat::transit(gossip, &electors, &membership)));
     membership
 }

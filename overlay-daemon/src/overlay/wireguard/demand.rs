@@ -2,7 +2,8 @@
 //!
 //! Several features are set up differently when the node has tunnels, so that a node without
 //! tunnels pays nothing for encryption. Whether the node has tunnels is therefore fixed for the
-//! life of the process. To switch, the daemon creates or deletes a marker file, and reloads itself.
+//! life of the process. To switch, the daemon creates or deletes a marker file, and reloads itself
+//! with the configuration in force.
 
 use std::convert::Infallible;
 use std::io::ErrorKind;
@@ -11,8 +12,10 @@ use std::time::Duration;
 use async_util::ticks;
 use netlink::Handle;
 use node_api::Problem;
-use node_api::config::{Config, Encryption, MembershipKind};
+use node_api::config::{Config, MembershipKind};
 use node_api::state_files::WIREGUARD_IN_USE;
+use node_api::trust::Trust;
+use node_api::tunnels::EncryptionMode;
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
@@ -34,34 +37,33 @@ pub(super) const NO_WIREGUARD: &str = "this kernel has no WireGuard";
 pub struct MissingTunnels(pub Option<String>);
 
 /// Asks the daemon to reload itself in order to start or stop WireGuard. The daemon only replies if
-/// it refuses. It refuses if the configuration file has been edited in a way that cannot be
-/// reloaded.
+/// it refuses, because the next process could not start.
 #[derive(Debug)]
 pub struct SwitchTunnels(pub oneshot::Sender<Problem>);
 
 /// Decides whether this process has tunnels. Must run before any feature starts.
-pub fn decide(config: &mut Config) {
-    if config.encryption == Encryption::Auto {
-        let is_wanted = config.has_automatic_tunnels || starts_exposed(config);
-        config.has_automatic_tunnels = is_wanted && has_wireguard();
-    }
-    if let Err(error) = write_marker(config, config.has_tunnels()) {
+pub fn decide(config: &Config) -> EncryptionMode {
+    let mode = match EncryptionMode::at_start(config, &early_trust(config)) {
+        EncryptionMode::Preferred if !has_wireguard() => EncryptionMode::Off,
+        mode => mode,
+    };
+    if let Err(error) = write_marker(config, mode.has_tunnels()) {
         warn!("{error}");
     }
+    mode
 }
 
-/// Whether we already know at startup that this node must encrypt to all peers. Only gossip
-/// membership can tell this early. With other sources, the uplink is not selected until the node's
-/// own entry has been read.
-fn starts_exposed(config: &Config) -> bool {
-    if config.membership != MembershipKind::Gossip || config.tunnel_obstacle(false).is_some() {
-        return false;
+/// What we know of this node's trust at startup. Only gossip membership can tell the uplink this
+/// early. With other sources, it is not selected until the node's own entry has been read.
+fn early_trust(config: &Config) -> Trust {
+    if config.membership == MembershipKind::Gossip
+        && let Ok(mut handle) = Handle::new()
+        && let Ok(underlay) = Underlay::find(&mut handle, config)
+    {
+        return underlay.trust;
     }
     // Without an uplink, `run` decides later.
-    let underlay = Handle::new()
-        .ok()
-        .and_then(|mut handle| Underlay::find(&mut handle, config).ok());
-    underlay.is_some_and(|underlay| !underlay.trust.is_trusting())
+    Trust::of_settings(config)
 }
 
 /// Whether the kernel is known to support WireGuard. The check loads the kernel module as a side
@@ -96,7 +98,8 @@ pub(super) async fn run(config: Config, state: State) -> Infallible {
     let mut reports = state.watch::<OverlayReport>();
     let membership = state.watch::<Membership>();
     let missing = state.output::<MissingTunnels>();
-    let delay = if config.has_tunnels() {
+    let has_tunnels = state.encryption().has_tunnels();
+    let delay = if has_tunnels {
         IDLE_TIME
     } else {
         Duration::ZERO
@@ -109,8 +112,8 @@ pub(super) async fn run(config: Config, state: State) -> Infallible {
         }
         let need = Need::of(&reports.borrow_and_update(), &membership.borrow());
         let is_trusting = match need {
-            Need::Tunnels { is_trusting } if !config.has_tunnels() => is_trusting,
-            Need::Nothing if config.has_tunnels() => true,
+            Need::Tunnels { is_trusting } if !has_tunnels => is_trusting,
+            Need::Nothing if has_tunnels => true,
             _ => {
                 next_attempt = None;
                 publish(&missing, MissingTunnels(None));
@@ -123,15 +126,24 @@ pub(super) async fn run(config: Config, state: State) -> Infallible {
         }
         next_attempt = Some(now + RETRY_INTERVAL);
         let current = config.clone();
-        let switched = spawn_blocking(move || switch(&current, is_trusting)).await;
-        let obstacle = match switched.unwrap_or_else(|error| Err(error.to_string())) {
+        let switched = spawn_blocking(move || {
+            if has_tunnels {
+                write_marker(&current, false)
+            } else {
+                prepare_tunnels(&current, is_trusting)
+            }
+        });
+        let obstacle = match switched
+            .await
+            .unwrap_or_else(|error| Err(error.to_string()))
+        {
             Ok(()) => match state.ask(SwitchTunnels).await {
                 Some(problem) => format!("the daemon cannot reload its configuration: {problem}"),
                 None => continue,
             },
             Err(obstacle) => obstacle,
         };
-        if config.has_tunnels() {
+        if has_tunnels {
             warn!("WireGuard stays on: {obstacle}");
         } else {
             publish(&missing, MissingTunnels(Some(obstacle)));
@@ -139,12 +151,8 @@ pub(super) async fn run(config: Config, state: State) -> Infallible {
     }
 }
 
-/// Updates the marker file, so that the next daemon runs with tunnels if this one has none, and
-/// vice versa.
-fn switch(config: &Config, is_trusting: bool) -> Result<(), String> {
-    if config.has_tunnels() {
-        return write_marker(config, false);
-    }
+/// Checks that WireGuard can start, and makes the next daemon start it.
+fn prepare_tunnels(config: &Config, is_trusting: bool) -> Result<(), String> {
     if let Some(obstacle) = config.tunnel_obstacle(is_trusting) {
         return Err(obstacle.to_string());
     }
@@ -170,7 +178,8 @@ impl Need {
             return Self::Unknown;
         };
         let is_trusting = underlay.trust.is_trusting();
-        if !is_trusting || report.has_untrusted_peers {
+        // The plan has asked the same question for each peer.
+        if underlay.trust.tunnel_need([]).is_some() || report.has_untrusted_peers {
             Self::Tunnels { is_trusting }
         } else if membership.is_settled {
             Self::Nothing

@@ -28,9 +28,6 @@ const KIND: &str = "wireguard";
 /// and only an outgoing packet restores it. Either node may be behind such a router, so both send
 /// keepalives.
 pub(super) const KEEPALIVE_SECONDS: u16 = 20;
-/// The extra devices that the previous release uses for key rotation. This release never creates
-/// them, but deletes them if they exist.
-const SPARE_DEVICES: [&str; 2] = ["wg.heddle2", "wg.heddle4"];
 
 /// The private key of this node's WireGuard devices.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -303,17 +300,8 @@ fn prepare_for_fast_path(route: &mut Handle, link: &Link) {
 
 /// Deletes all WireGuard devices. Returns whether there were any.
 pub fn delete_all(route: &mut Handle) -> netlink::Result<bool> {
-    delete(route, &[TUNNELS, SPARE_DEVICES].concat())
-}
-
-/// Deletes the devices that only the previous release uses.
-pub fn delete_spares(route: &mut Handle) -> netlink::Result<bool> {
-    delete(route, &SPARE_DEVICES)
-}
-
-fn delete(route: &mut Handle, names: &[&str]) -> netlink::Result<bool> {
     let mut requests = Vec::new();
-    for name in names {
+    for name in TUNNELS {
         let link = route.link(name)?;
         requests.extend(link.map(|link| link::delete(link.index)));
     }

@@ -63,17 +63,18 @@ impl Encryptor {
     /// WireGuard. `on_drift` is called when another program changes the barriers' nftables table.
     pub fn new(
         config: &Config,
+        mode: EncryptionMode,
         monitor: &Monitor,
         on_drift: impl Fn() + Send + 'static,
     ) -> netlink::Result<Self> {
-        let table =
-            fail_closed::needs_table(config).then(|| monitor.manage(ENCRYPTION_TABLE, on_drift));
+        let table = fail_closed::needs_table(config, mode)
+            .then(|| monitor.manage(ENCRYPTION_TABLE, on_drift));
         Ok(Self {
-            mode: EncryptionMode::of(config),
-            tunnels: config.has_tunnels().then(Tunnels::new).transpose()?,
+            mode,
+            tunnels: mode.has_tunnels().then(Tunnels::new).transpose()?,
             table: table.transpose()?,
             may_have_routes: true,
-            may_have_leftovers: true,
+            may_have_leftovers: !mode.has_tunnels(),
             lacks_handshakes: false,
             handshake_delay: Backoff::new(MIN_HANDSHAKE_DELAY, MAX_HANDSHAKE_DELAY),
         })
@@ -98,11 +99,11 @@ impl Encryptor {
         let needs_routes = self.table.is_some() || !subnets.is_empty();
         if needs_routes || self.may_have_routes {
             self.may_have_routes = true;
-            fail_closed::apply_routes(route, config, subnets)?;
+            fail_closed::apply_routes(route, config, self.mode, subnets)?;
             self.may_have_routes = needs_routes;
         }
         if let Some(table) = &mut self.table {
-            fail_closed::apply_rules(table, config)?;
+            fail_closed::apply_rules(table, config, self.mode)?;
         }
         Ok(())
     }
@@ -117,12 +118,8 @@ impl Encryptor {
         if !self.may_have_leftovers || stale == StaleObjects::Keep {
             return Ok(());
         }
-        if self.tunnels.is_some() {
-            devices::delete_spares(route)?;
-        } else {
-            devices::delete_all(route)?;
-            super::node_routes::delete_rules(route)?;
-        }
+        devices::delete_all(route)?;
+        super::node_routes::delete_rules(route)?;
         self.may_have_leftovers = false;
         Ok(())
     }

@@ -24,6 +24,7 @@ use netlink::Handle;
 use netlink::nft::{self, Expr, Hook, IpFamily, Op, Transaction};
 use node_api::config::{Config, Encryption};
 use node_api::names::{BARRIER_METRIC, TUNNEL};
+use node_api::tunnels::EncryptionMode;
 use node_host::tables::ENCRYPTION_TABLE;
 use tracing::info;
 
@@ -45,11 +46,11 @@ const LOOPBACK: &str = "lo";
 
 /// Writes the barriers for the peers that the previous daemon knew, and removes the barriers that
 /// the configuration does not need. Returns whether anything changed.
-pub fn apply_at_start(config: &Config) -> netlink::Result<bool> {
+pub fn apply_at_start(config: &Config, mode: EncryptionMode) -> netlink::Result<bool> {
     let subnets = UntrustedPeers::load(config).subnets;
-    let has_changed_routes = apply_routes(&mut Handle::new()?, config, &subnets)?;
+    let has_changed_routes = apply_routes(&mut Handle::new()?, config, mode, &subnets)?;
     let mut table = KernelTable::unmonitored(ENCRYPTION_TABLE)?;
-    let has_changed_rules = apply_rules(&mut table, config)?;
+    let has_changed_rules = apply_rules(&mut table, config, mode)?;
     Ok(has_changed_routes || has_changed_rules)
 }
 
@@ -60,8 +61,8 @@ pub fn remove() -> netlink::Result<bool> {
     Ok(routes > 0 || had_table)
 }
 
-pub(super) fn needs_table(config: &Config) -> bool {
-    config.encryption == Encryption::Required || config.relayed_port().is_some()
+pub(super) fn needs_table(config: &Config, mode: EncryptionMode) -> bool {
+    config.encryption == Encryption::Required || mode.relayed_port(config).is_some()
 }
 
 /// Returns how many unencrypted packets the nftables table has dropped since it was created, as
@@ -79,13 +80,14 @@ pub fn unencrypted_drops(nft: &mut nft::Handle) -> netlink::Result<(u64, u64)> {
 pub(super) fn apply_routes(
     route: &mut Handle,
     config: &Config,
+    mode: EncryptionMode,
     subnets: &BTreeSet<IpNetwork>,
 ) -> netlink::Result<bool> {
     let mut cidrs = match config.encryption {
         Encryption::Required => config.cluster_cidrs.clone(),
         Encryption::Auto => subnets.iter().copied().collect(),
     };
-    cidrs.extend(config.relayed_port().map(|_| transit::PREFIX));
+    cidrs.extend(mode.relayed_port(config).map(|_| transit::PREFIX));
     // A kernel without IPv6 refuses IPv6 routes. It doesn't need them either, because it cannot
     // send IPv6 packets. If we can't tell whether the kernel has IPv6, try to add the routes, which
     // reports any error.
@@ -100,9 +102,14 @@ pub(super) fn apply_routes(
 }
 
 /// Writes or removes the table. Returns whether anything changed.
-pub fn apply_rules(table: &mut impl ManagedTable, config: &Config) -> netlink::Result<bool> {
-    let has_changed = if needs_table(config) {
-        !table.is_intact() && table.verify_or_replace(|transaction| fill(transaction, config))?
+pub fn apply_rules(
+    table: &mut impl ManagedTable,
+    config: &Config,
+    mode: EncryptionMode,
+) -> netlink::Result<bool> {
+    let has_changed = if needs_table(config, mode) {
+        !table.is_intact()
+            && table.verify_or_replace(|transaction| fill(transaction, config, mode))?
     } else {
         table.delete()?
     };
@@ -112,7 +119,7 @@ pub fn apply_rules(table: &mut impl ManagedTable, config: &Config) -> netlink::R
     Ok(has_changed)
 }
 
-fn fill(transaction: &mut Transaction, config: &Config) {
+fn fill(transaction: &mut Transaction, config: &Config, mode: EncryptionMode) {
     // Only add this chain if it gets rules, because even an empty base chain slows every packet.
     if config.encryption == Encryption::Required {
         transaction.add_base_chain(POSTROUTING, Hook::LAST_POSTROUTING);
@@ -121,12 +128,16 @@ fn fill(transaction: &mut Transaction, config: &Config) {
     for chain in [TO_PODS, FROM_PODS, SENT, RECEIVED] {
         transaction.add_regular_chain(chain);
     }
-    if config.relayed_port().is_some() {
+    if mode.relayed_port(config).is_some() {
         transaction.add_regular_chain(TRANSIT);
     }
     let rules = match config.encryption {
-        Encryption::Required => rules(config),
-        Encryption::Auto => [transit_prefilters(config), transit_rules(config)].concat(),
+        Encryption::Required => rules(config, mode),
+        Encryption::Auto => [
+            transit_prefilters(config, mode),
+            transit_rules(config, mode),
+        ]
+        .concat(),
     };
     let comment = rule_comment(&rules);
     for (chain, rule) in rules {
@@ -135,12 +146,12 @@ fn fill(transaction: &mut Transaction, config: &Config) {
 }
 
 /// Returns all rules for `encryption = "required"` in order, each with the name of its chain.
-fn rules(config: &Config) -> Vec<(&'static str, Expr)> {
+fn rules(config: &Config, mode: EncryptionMode) -> Vec<(&'static str, Expr)> {
     let accept = |rule: Expr| rule.then(Expr::accept());
     let drop = |rule: Expr| rule.counted().then(Expr::drop_packet());
     let mut rules = sent_prefilters(config);
-    rules.extend(received_prefilters(config));
-    rules.extend(transit_rules(config));
+    rules.extend(received_prefilters(config, mode));
+    rules.extend(transit_rules(config, mode));
     // Packets on the tunnels, the bridge and the loopback interface pass.
     rules.push((
         SENT,
@@ -201,7 +212,7 @@ fn sent_prefilters(config: &Config) -> Vec<(&'static str, Expr)> {
 ///
 /// [`FROM_PODS`] accepts everything from the tunnels and the bridge, so packets with a transit
 /// address must not reach it. Transit addresses are IPv6, which lets IPv4 skip their prefilters.
-fn received_prefilters(config: &Config) -> Vec<(&'static str, Expr)> {
+fn received_prefilters(config: &Config, mode: EncryptionMode) -> Vec<(&'static str, Expr)> {
     let (ipv4, ipv6): (Vec<IpNetwork>, Vec<IpNetwork>) =
         config.cluster_cidrs.iter().partition(|cidr| cidr.is_ipv4());
     let prefilter = |packets: Expr, target| (PREROUTING, packets.then(Expr::goto(target)));
@@ -214,7 +225,7 @@ fn received_prefilters(config: &Config) -> Vec<(&'static str, Expr)> {
         Expr::destination_port(config.vxlan_port),
         RECEIVED,
     ));
-    rules.extend(transit_prefilters(config));
+    rules.extend(transit_prefilters(config, mode));
     for cidr in ipv6 {
         rules.push(prefilter(Expr::may_come_from(cidr), FROM_PODS));
     }
@@ -224,8 +235,8 @@ fn received_prefilters(config: &Config) -> Vec<(&'static str, Expr)> {
 }
 
 /// The prefilters for the packets with a transit address, or none if there are no relays.
-fn transit_prefilters(config: &Config) -> Vec<(&'static str, Expr)> {
-    if config.relayed_port().is_none() {
+fn transit_prefilters(config: &Config, mode: EncryptionMode) -> Vec<(&'static str, Expr)> {
+    if mode.relayed_port(config).is_none() {
         return Vec::new();
     }
     let packets = [Expr::may_go_to, Expr::may_come_from].map(|may| may(transit::PREFIX));
@@ -237,8 +248,8 @@ fn transit_prefilters(config: &Config) -> Vec<(&'static str, Expr)> {
 /// Returns the rules that confine the transit addresses, or none if there are no relays. A relay
 /// can send from any address on its lane, so packets from those addresses must not reach pods or
 /// the host's other services.
-fn transit_rules(config: &Config) -> Vec<(&'static str, Expr)> {
-    let Some(relayed_port) = config.relayed_port() else {
+fn transit_rules(config: &Config, mode: EncryptionMode) -> Vec<(&'static str, Expr)> {
+    let Some(relayed_port) = mode.relayed_port(config) else {
         return Vec::new();
     };
     // These rules have no counters, so `unencrypted_drops` does not include their packets.

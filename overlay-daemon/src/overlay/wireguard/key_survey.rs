@@ -43,15 +43,14 @@ pub(super) fn respondents(
 }
 
 /// Repeats the query until all `peers` have confirmed `key`, or `limit` has passed. Returns two
-/// lists: the peers that have confirmed the key, and those that have not. If a peer's daemon is too
-/// old to understand the query, any response counts as a confirmation.
+/// lists: the peers that have confirmed the key, and those that have not.
 pub(super) async fn ask(
     channel: &Channel,
     peers: Vec<Respondent>,
     key: &PublicKey,
     limit: Duration,
 ) -> (Vec<Respondent>, Vec<Respondent>) {
-    let mut replies = channel.register(&[Kind::KeyReply, Kind::SummaryReply], MAX_QUEUED_REPLIES);
+    let mut replies = channel.register(&[Kind::KeyReply], MAX_QUEUED_REPLIES);
     let mut survey = Survey::new(peers);
     let end = Instant::now() + limit;
     while !survey.pending.is_empty() && Instant::now() < end {
@@ -88,8 +87,7 @@ impl Survey {
         while !self.pending.is_empty()
             && let Ok(Some(reply)) = timeout_at(end, replies.recv()).await
         {
-            if let Some((id, Answer::Known | Answer::Unsupported)) = key_query::answer(&reply.bytes)
-            {
+            if let Some((id, Answer::Known)) = key_query::answer(&reply.bytes) {
                 self.confirmed.extend(self.pending.remove(&id));
             }
         }
@@ -99,14 +97,13 @@ impl Survey {
 #[cfg(test)]
 mod tests {
     use itertools::Itertools;
-    use node_api::channel::summary;
 
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn only_peers_that_know_the_key_or_are_too_old_confirm_it() {
+    async fn only_peers_that_know_the_key_confirm_it() {
         let address = SocketAddr::from(([10, 32, 0, 0], 7947));
-        let peers = ["informed", "cut-off", "old", "silent"].map(|name| Respondent {
+        let peers = ["informed", "cut-off", "silent"].map(|name| Respondent {
             name: name.into(),
             key: [0; 32],
             address,
@@ -117,8 +114,7 @@ mod tests {
         for bytes in [
             key_query::reply(ids[0], true),
             key_query::reply(ids[1], false),
-            summary::reply(ids[2], b"{}"),
-            key_query::reply(!ids[3], true),
+            key_query::reply(!ids[2], true),
         ] {
             let kind = Kind::of(&bytes).unwrap();
             let from = address;
@@ -126,6 +122,6 @@ mod tests {
         }
         survey.collect(&mut replies).await;
         let confirmed = survey.confirmed.iter().map(|peer| &peer.name);
-        assert_eq!(confirmed.collect_vec(), ["informed", "old"]);
+        assert_eq!(confirmed.collect_vec(), ["informed"]);
     }
 }

@@ -46,8 +46,8 @@ pub fn load_key(config: &Config) -> Result<OwnKey, Problem> {
         text.lines().map(decode_key).collect()
     };
     let key = match stored.as_deref() {
-        // During a rotation, the previous release stores the next key on a second line. That key is
-        // not in use yet, so ignore it.
+        // During a rotation, releases up to 0.6.0 stored the next key on a second line. That key
+        // was not in use yet, so ignore it.
         Some([key] | [key, _]) => OwnKey(PrivateKey(*key)),
         _ => {
             // `set_aside` does nothing for a missing or empty file, as at the first start.

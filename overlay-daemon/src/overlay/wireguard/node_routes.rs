@@ -10,11 +10,16 @@ use itertools::Itertools;
 use netlink::{Handle, MarkRule};
 use node_api::config::Config;
 use node_api::names::{NODE_MARK, NODE_TABLE, PROTOCOL};
+use node_api::tunnels::EncryptionMode;
 use node_host::routing_rules;
 
 /// Writes the rules if the node has tunnels. Returns the number of changes.
-pub fn write_rules(handle: &mut Handle, config: &Config) -> netlink::Result<usize> {
-    if !config.has_tunnels() {
+pub fn write_rules(
+    handle: &mut Handle,
+    config: &Config,
+    mode: EncryptionMode,
+) -> netlink::Result<usize> {
+    if !mode.has_tunnels() {
         return Ok(0);
     }
     let priority = routing_rules::early_priority(handle)?;

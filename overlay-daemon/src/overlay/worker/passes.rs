@@ -17,6 +17,7 @@ use netlink::Handle;
 use netlink::netlink_problem;
 use node_api::Problem;
 use node_api::config::{Config, MembershipKind};
+use node_api::tunnels::EncryptionMode;
 use node_api::view::View;
 use node_host::tables::TABLE;
 use tokio::sync::watch;
@@ -61,6 +62,7 @@ const UNKNOWN_UPLINK: &str = "heddle-unknown";
 
 pub(super) struct KernelHost {
     config: Config,
+    mode: EncryptionMode,
     inbox: Inbox,
     events: KernelEvents,
     route: Handle,
@@ -103,7 +105,8 @@ impl KernelHost {
     pub fn new(config: Config, state: &State, inbox: Inbox) -> netlink::Result<Self> {
         let monitor = &state.shared::<Monitor>();
         Ok(Self {
-            encryptor: Encryptor::new(&config, monitor, inbox.on_drift())?,
+            mode: state.encryption(),
+            encryptor: Encryptor::new(&config, state.encryption(), monitor, inbox.on_drift())?,
             untrusted: Untrusted::new(&config, state),
             route: Handle::new()?,
             cache: state.shared(),
@@ -186,7 +189,8 @@ impl Host for KernelHost {
         self.write_barriers();
         self.reporter.draft.known_addresses = input.known_addresses.clone();
         match Underlay::select(&mut self.route, &self.config, &input.known_addresses) {
-            Ok(underlay) => {
+            Ok(mut underlay) => {
+                underlay.tunnels = self.mode.has_tunnels().then(Arc::default);
                 self.reporter.draft.underlay = Some(underlay.clone());
                 let progress = self.read_and_reconcile(input, underlay, resync);
                 if progress.is_break() {
@@ -270,7 +274,7 @@ impl KernelHost {
         sysctls::stop_redirects(&self.config, &ranges);
         self.write_forwarding(ranges.clone())?;
         let count = routing_rules::write(&mut self.route, &ranges)?
-            + node_routes::write_rules(&mut self.route, &self.config)?;
+            + node_routes::write_rules(&mut self.route, &self.config, self.mode)?;
         self.reporter.count_writes("route", count);
         Ok(())
     }
@@ -365,7 +369,14 @@ impl KernelHost {
         let confinement =
             Confinement::read(&mut self.route, &self.config, name, vpn_ranges.collect())?;
         let exits = Exits::read(&mut self.route, &self.config, name)?;
-        let firewall = Firewall::without_uplink(&input.own, name, confinement, exits, &self.config);
+        let firewall = Firewall::without_uplink(
+            &input.own,
+            name,
+            confinement,
+            exits,
+            &self.config,
+            self.mode,
+        );
         // Keep the previous daemon's table, if any: it was written while the uplink existed.
         if endpoints.is_empty() || is_table_missing() {
             let count = self.table.write(&firewall, StaleObjects::Keep)?;
@@ -419,9 +430,11 @@ impl KernelHost {
         }
         self.reporter.set_peers(&plan.desired().peers);
         self.reporter.draft.has_untrusted_peers = !plan.desired().untrusted_subnets.is_empty();
-        self.reporter.draft.small_mtu = state
-            .underlay
-            .small_mtu(&input.own.pod_cidrs, self.config.membership);
+        self.reporter.draft.small_mtu = state.underlay.small_mtu(
+            state.underlay.overlay_mtu(),
+            &input.own.pod_cidrs,
+            self.config.membership,
+        );
         self.reporter.draft.replaced_port = self.vxlan_port.conflict();
         if let Some(tunnels) = &state.underlay.tunnels {
             let peers = &plan.desired().tunnel_peers;
@@ -546,7 +559,7 @@ impl KernelHost {
             self.reporter.count_writes("route", count);
             // Write the routing rules before the nftables table. The table marks packets for the
             // tunnel, and would drop them if no rule routed them there.
-            let count = node_routes::write_rules(&mut self.route, &self.config)?;
+            let count = node_routes::write_rules(&mut self.route, &self.config, self.mode)?;
             self.reporter.count_writes("route", count);
         }
         if self.vxlan_indices[0].is_none()
@@ -563,7 +576,7 @@ impl KernelHost {
         };
         // Flush the fast path's cache. Otherwise the fast path would keep forwarding plain packets
         // that the updated table refuses.
-        if count > 0 && self.config.has_tunnels() {
+        if count > 0 && self.mode.has_tunnels() {
             self.cache.flush();
         }
         self.reporter.count_writes(NFTABLES, count);
@@ -651,7 +664,7 @@ impl KernelHost {
             let deletes_route = changes
                 .iter()
                 .any(|change| matches!(change, Change::DeleteRoute(_)));
-            if deletes_route || self.config.has_tunnels() && changes.iter().any(moves_traffic) {
+            if deletes_route || self.mode.has_tunnels() && changes.iter().any(moves_traffic) {
                 self.cache.flush();
             }
             result

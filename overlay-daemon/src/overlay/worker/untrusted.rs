@@ -96,7 +96,7 @@ impl Untrusted {
         let absent = self.stored.subnets.iter().filter(is_absent);
         let present = pass.desired.untrusted_subnets.values().flatten();
         let mut subnets: BTreeSet<_> = absent.chain(present).copied().collect();
-        if pass.config.has_tunnels() {
+        if pass.underlay.tunnels.is_some() {
             // Add reject routes for the plain peers' subnets too. If this host moves to a public
             // address, the kernel deletes our routes to those subnets. Packets for them would then
             // follow the new default route, unencrypted, until the next pass.

@@ -181,10 +181,7 @@ fn contradictory_and_hostile_reports_are_limited() {
 fn remedy_names_the_port_of_the_pair() {
     let mut status = status();
     status.peers.get_mut("n4").unwrap().tunnel = Some(Tunnel::default());
-    let config = Config {
-        has_automatic_tunnels: true,
-        ..Config::default()
-    };
+    let config = Config::default();
     for (from, to, port) in [("n1", "n2", 8472), ("n1", "n4", 7950), ("n4", "n3", 7950)] {
         let mut nodes = nodes();
         lose(&mut nodes, &[from], to, &IpFamily::ALL);

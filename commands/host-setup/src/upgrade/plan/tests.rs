@@ -2,7 +2,7 @@ use itertools::Itertools;
 
 use super::*;
 
-const PREVIOUS: &str = "0.6.0";
+const PREVIOUS: &str = "0.7.0";
 
 /// Builds a host's facts by applying each word of `traits` in order. Initially, heddle.service runs
 /// the previous release, and the node is ready and reaches the only other member, n2.

@@ -30,10 +30,7 @@ struct Pair {
 impl Pair {
     fn new(own: &[&str], peer: &[&str]) -> Self {
         let own = node(1, own);
-        let config = Config {
-            has_automatic_tunnels: true,
-            ..Config::default()
-        };
+        let config = Config::default();
         let state = TunnelState {
             has_ipv6: true,
             ..TunnelState::default()

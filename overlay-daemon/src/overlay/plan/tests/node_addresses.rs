@@ -18,13 +18,6 @@ use crate::overlay::wireguard::state::TunnelState;
 const OWN: [&str; 2] = ["192.168.1.11", "2001:db8:1::11"];
 const PEER: [&str; 2] = ["192.168.1.12", "2001:db8:2::12"];
 
-fn config() -> Config {
-    Config {
-        has_automatic_tunnels: true,
-        ..Config::default()
-    }
-}
-
 /// Computes the plan for one peer that needs encryption. `change` can first adjust the underlay and
 /// the tunnel state.
 fn plan_with(change: impl FnOnce(&mut Underlay, &mut TunnelState)) -> Desired {
@@ -40,7 +33,7 @@ fn plan_with(change: impl FnOnce(&mut Underlay, &mut TunnelState)) -> Desired {
     };
     change(&mut underlay, &mut state);
     underlay.tunnels = Some(state.into());
-    plan(&View::new([peer], &[]), &own, &underlay, &config())
+    plan(&View::new([peer], &[]), &own, &underlay, &Config::default())
 }
 
 /// Returns the node addresses that have a route, and asserts that the firewall marks packets for
