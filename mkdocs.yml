@@ -52,7 +52,6 @@ nav:
           - operate/flows.md
           - operate/troubleshooting.md
           - operate/upgrade.md
-          - operate/upgrade-to-0.7.md
           - repository/CHANGELOG.md.md
   - Hosts:
       - start/hosts.md
