@@ -1,7 +1,7 @@
 //! Types and helpers that most crates share: address families, IP networks, MAC addresses,
-//! transport protocols and ports, errors with remedies, escaping of untrusted text, lists in
-//! messages, back-off, threads and lenient deserialization. The crate builds on any operating
-//! system.
+//! transport protocols and ports, errors with remedies, syntax errors, escaping of untrusted text,
+//! lists in messages, back-off, threads and lenient deserialization. The crate builds on any
+//! operating system.
 
 mod backoff;
 pub mod daemon_table;
@@ -16,6 +16,7 @@ mod port_list;
 mod problem;
 mod protocol;
 mod severity;
+pub mod syntax;
 mod thread;
 
 pub use backoff::Backoff;

@@ -21,6 +21,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
+use base::syntax::{describe_json_error, is_invisible, json_error_offset};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -51,10 +52,16 @@ pub fn parse(bytes: &[u8]) -> Result<Vec<Value>, Error> {
         Ok(documents) => return Ok(documents),
         Err(error) => error,
     };
+    let invalid_json = || Error::Json(describe_json_error(&json_error, &text));
+    // If a JSON object is indented with invisible characters, YAML makes them part of the keys.
+    let rest = text.get(json_error_offset(&json_error, &text)..);
+    if text.trim_start().starts_with('{') && rest.is_some_and(|it| it.starts_with(is_invisible)) {
+        return Err(invalid_json());
+    }
     parse_yaml(&text).map_err(|error| match error {
         // The YAML parser rejects a stream of JSON values at the second value. If the JSON parser
         // got further, the text is probably JSON, so report the JSON error.
-        Error::Syntax(error) if error.line < json_error.line() => Error::Json(json_error),
+        Error::Syntax(error) if error.line < json_error.line() => invalid_json(),
         error => error,
     })
 }

@@ -113,7 +113,8 @@ fn check_fields(known: Fields, fields: &Map<String, Value>, path: &str) -> Resul
     let is_known = |key: &str| known.iter().any(|(name, _)| *name == key);
     if let Some(key) = fields.keys().find(|key| !is_known(key)) {
         return Err(Mistake::Unknown {
-            path: path_of(key),
+            // If a line is indented with no-break spaces, YAML makes them part of its key.
+            path: path_of(&key.escape_debug().to_string()),
             known: names(known),
         });
     }

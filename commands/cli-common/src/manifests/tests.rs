@@ -101,6 +101,10 @@ fn errors_name_the_invalid_field() {
             "NetworkPolicy p: podSelector is an unknown field",
         ),
         (
+            spec("\n\u{a0}podSelector: {}"),
+            r"\u{a0}podSelector is an unknown field",
+        ),
+        (
             HEAD.replace("name: p", "name: p, namespce: a"),
             "metadata.namespce",
         ),

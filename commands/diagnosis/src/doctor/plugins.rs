@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::env;
 use std::path::Path;
 
+use base::syntax::describe_json_error;
 use cni::files;
 use installer::upkeep::{self, Damage};
 use node_host::conflists;
@@ -108,6 +109,7 @@ fn syntax_error(path: &Path) -> Option<NodeProblem> {
     // If this user cannot read the file, assume that it is valid. The runtime reads it as root.
     let json = files::read(path).ok()?;
     let error = serde_json::from_slice::<Value>(&json).err()?;
+    let error = describe_json_error(&error, &String::from_utf8_lossy(&json));
     Some(NodeProblem::error(
         path.display(),
         format!("the runtime cannot parse it: {error}"),

@@ -5,6 +5,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use base::syntax::describe_json_error;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
@@ -305,7 +306,10 @@ fn read(file: &Path) -> Result<Vec<u8>> {
 fn decode(bytes: &[u8]) -> Result<Value> {
     crate::files::reject_byte_order_mark(bytes)
         .map_err(|e| Error::new(Code::Decode, e.to_string()))?;
-    serde_json::from_slice(bytes).map_err(|e| Error::new(Code::Decode, e.to_string()))
+    serde_json::from_slice(bytes).map_err(|error| {
+        let message = describe_json_error(&error, &String::from_utf8_lossy(bytes));
+        Error::new(Code::Decode, message)
+    })
 }
 
 fn unreadable(path: &Path, e: &io::Error) -> Error {

@@ -18,7 +18,7 @@ pub enum Error {
     #[error("the file is neither YAML nor JSON: {0}")]
     Syntax(#[from] SyntaxError),
     #[error("the file is not valid JSON: {0}")]
-    Json(serde_json::Error),
+    Json(String),
     #[error(transparent)]
     Mismatch(#[from] Mismatch),
 }

@@ -8,6 +8,7 @@ use std::ffi::CStr;
 use std::mem::MaybeUninit;
 use std::slice;
 
+use base::syntax::{is_invisible, name_character};
 use libyaml_rs as sys;
 
 /// An error from libyaml. Its messages are fixed strings, so they never quote the file.
@@ -101,8 +102,26 @@ impl<'text> Parser<'text> {
         } else {
             line(parser.problem_mark)
         };
+        if let Some((number, text, offset)) = last_invisible(self.text, line) {
+            problem = format!(
+                "{} in line {number}",
+                name_character(&problem, text, offset)
+            );
+        }
         SyntaxError { line, problem }
     }
+}
+
+/// Finds the last line up to `error_line` that has an invisible character outside a comment. YAML
+/// reads such a character as text, so the parser often fails only in a later line. Returns the
+/// line's number and text, and the character's offset in it.
+fn last_invisible(text: &str, error_line: usize) -> Option<(usize, &str, usize)> {
+    let lines = (1..=error_line).zip(text.lines());
+    let found = lines.filter_map(|(number, line)| {
+        let before_comment = line.split('#').next()?;
+        Some((number, line, before_comment.find(is_invisible)?))
+    });
+    found.last()
 }
 
 impl Drop for Parser<'_> {

@@ -170,6 +170,24 @@ fn errors_name_the_line_and_quote_no_value() {
 }
 
 #[test]
+fn syntax_error_names_an_invisible_character() {
+    for (text, expected) in [
+        ("a: 1\nb:\u{a0}2\nc: 3\n", "found U+00A0 in line 2"),
+        (
+            "a:\n  b: 1\n\u{a0} c: 2\n  d: 3\n",
+            "found U+00A0 in line 3",
+        ),
+        ("a:\n- b\n\u{200b}- c\n", "found U+200B in line 3"),
+        ("{\n\u{a0}\"a\": 1}", "line 2 column 1, found U+00A0"),
+    ] {
+        let message = message(text.as_bytes());
+        assert!(message.ends_with(expected), "{message}");
+    }
+    assert!(!message("#\u{a0}\né: b: c\n".as_bytes()).contains("U+"));
+    assert_eq!(value("{a: \"\u{a0}\"}"), json!({"a": "\u{a0}"}));
+}
+
+#[test]
 fn utf16_is_decoded_and_invalid_bytes_are_rejected() {
     for to_bytes in [u16::to_le_bytes, u16::to_be_bytes] {
         let mut bytes: Vec<u8> = "\u{feff}a: é\n".encode_utf16().flat_map(to_bytes).collect();

@@ -5,6 +5,7 @@
 use std::io;
 use std::path::Path;
 
+use base::syntax::name_character;
 use cni::files;
 use itertools::Itertools;
 use serde::Deserialize;
@@ -56,15 +57,8 @@ pub(super) fn parse_toml(text: &str, file: &Path) -> Result<Table, Problem> {
 }
 
 pub(super) fn syntax_error(error: &Error, text: &str, file: &Path) -> Problem {
-    // Report a non-ASCII character by its code point, because the character may be invisible in an
-    // editor.
-    let rest = error.span().and_then(|span| text.get(span.start..));
-    let message = match rest.and_then(|rest| rest.chars().next()) {
-        Some(found) if !found.is_ascii() => {
-            format!("{}, found U+{:04X}", error.message(), u32::from(found))
-        }
-        _ => error.message().to_owned(),
-    };
+    let offset = error.span().map_or(text.len(), |span| span.start);
+    let message = name_character(error.message(), text, offset);
     not_toml(&message, error, text, file)
 }
 

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use base::syntax::name_character;
 use gossip::PublicKey;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
@@ -120,7 +121,10 @@ fn malformed(error: &toml::de::Error, text: &str, path: &Path) -> Problem {
     let (number, key) = locate(error, text);
     let key = key.filter(|key| KEYS.contains(key));
     let key = key.map(|key| format!("\"{key}\": ")).unwrap_or_default();
-    let cause = error.message().lines().join(", ");
+    let offset = error.span().map_or(text.len(), |span| span.start);
+    let cause = name_character(error.message(), text, offset)
+        .lines()
+        .join(", ");
     invalid(path, format!("line {number}: {key}{cause}")).with_remedy(EXAMPLE)
 }
 
@@ -144,5 +148,11 @@ mod tests {
     fn syntax_error_names_the_line_and_the_key() {
         let problem = parse("[[node]]\nname = “n1”\n", Path::new("nodes.toml")).unwrap_err();
         assert!(problem.cause.starts_with("line 2: \"name\""), "{problem}");
+    }
+
+    #[test]
+    fn syntax_error_names_an_invisible_character() {
+        let problem = parse("[[node]]\n\u{a0}name = 'n1'\n", Path::new("nodes.toml")).unwrap_err();
+        assert!(problem.cause.contains("found U+00A0"), "{problem}");
     }
 }

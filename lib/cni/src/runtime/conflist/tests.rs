@@ -37,6 +37,12 @@ fn the_newest_supported_version_is_used() {
 }
 
 #[test]
+fn syntax_error_names_an_invisible_character() {
+    let error = Conflist::parse("{\n\u{a0}\"name\": \"n\"}".as_bytes()).unwrap_err();
+    assert!(error.to_string().contains("found U+00A0"), "{error}");
+}
+
+#[test]
 fn lists_take_precedence_over_single_configurations() {
     let plugins = PluginDir::new();
     let dir = plugins.path().join("net.d");
