@@ -10,15 +10,19 @@ use std::io;
 use std::net::IpAddr;
 use std::os::unix::process::parent_id;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use serde::Deserialize;
 
 use super::sqlite;
-use crate::{Error, Result};
+use crate::{Code, Error, Result};
 
 /// The `CNI_ARGS` key that carries the `--dns` servers, as a comma-separated list.
 pub const CHOSEN_SERVERS: &str = "HEDDLE_CHOSEN_SERVERS";
 const DATABASE: &str = "db.sql";
+/// How long we wait for the database's lock. podman itself gives up after the same time (its
+/// `_busy_timeout`), so a start that podman could still complete doesn't fail here.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(100);
 
 /// The part of podman's `ContainerConfig` that matters here.
 #[derive(Deserialize)]
@@ -31,13 +35,26 @@ struct ContainerConfig {
 /// Returns the `--dns` servers of a container.
 ///
 /// # Errors
-/// Code 7 if podman's command line has `--dns`, but podman's database cannot be read.
+/// Code 7 if podman's command line has `--dns`, but podman's database cannot be read. Code 11 if
+/// the database stays locked.
 pub fn find(container_id: &str) -> Result<Vec<IpAddr>> {
     let Some(podman) = podman_process() else {
         return Ok(Vec::new());
     };
-    if let Ok(Some(config)) = read_config(&podman, container_id) {
-        return Ok(config.servers);
+    match read_config(&podman, container_id) {
+        Ok(Some(config)) => return Ok(config.servers),
+        // Don't fall back to the command line. That of `podman start` has no `--dns`, so the
+        // container's queries would go to servers that the user has not chosen.
+        Err(error) if error.kind() == io::ErrorKind::TimedOut => {
+            let seconds = LOCK_TIMEOUT.as_secs();
+            return Err(Error::new(
+                Code::TryAgainLater,
+                format!(
+                    "podman's database has been locked for {seconds} seconds: find the process that locks {DATABASE} with `lslocks`, and start the container again when it has ended"
+                ),
+            ));
+        }
+        Ok(None) | Err(_) => {}
     }
     let command_line = fs::read(podman.join("cmdline")).unwrap_or_default();
     // The command that runs in the container may have a `--dns` option of its own, so ignore the
@@ -76,6 +93,6 @@ fn read_config(podman: &Path, id: &str) -> io::Result<Option<ContainerConfig>> {
         let config: ContainerConfig = serde_json::from_slice(&row[start..]).ok()?;
         (config.id == id).then_some(config)
     };
-    let rows = sqlite::rows_starting_with(&database, id.as_bytes())?;
+    let rows = sqlite::rows_starting_with(&database, id.as_bytes(), LOCK_TIMEOUT)?;
     Ok(rows.iter().find_map(parse))
 }

@@ -4,7 +4,11 @@
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
 
+use base::Backoff;
+use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::libc;
 
@@ -12,6 +16,8 @@ use nix::libc;
 /// committing.
 const SHARED_LOCK_START: libc::off_t = 0x4000_0002;
 const SHARED_LOCK_LENGTH: libc::off_t = 510;
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(1);
+const MAX_RETRY_DELAY: Duration = Duration::from_millis(10);
 const PAGE_SIZE_OFFSET: usize = 16;
 /// The type of a table's leaf pages, which hold the rows. A page's first byte is its type.
 const TABLE_LEAF: u8 = 13;
@@ -21,19 +27,41 @@ const MIN_PAGE_SIZE: usize = 512;
 
 /// Searches all tables for rows whose first column begins with `key`. Returns each matching row as
 /// the concatenation of its column values.
-pub fn rows_starting_with(path: &Path, key: &[u8]) -> io::Result<Vec<Vec<u8>>> {
+///
+/// # Errors
+/// `TimedOut` if a writer holds the database's lock for longer than `timeout`.
+pub fn rows_starting_with(path: &Path, key: &[u8], timeout: Duration) -> io::Result<Vec<Vec<u8>>> {
     let mut file = File::open(path)?;
-    let lock = libc::flock {
-        l_type: libc::F_RDLCK as libc::c_short,
+    lock_for_reading(&file, timeout)?;
+    let mut bytes = Vec::new();
+    file.read_to_end(&mut bytes)?;
+    Ok(find_rows(&bytes, key))
+}
+
+/// Polls for the lock, as SQLite does, because `F_SETLKW` has no timeout.
+fn lock_for_reading(file: &File, timeout: Duration) -> io::Result<()> {
+    let start = Instant::now();
+    let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
+    loop {
+        match fcntl(file, FcntlArg::F_SETLK(&shared_range(libc::F_RDLCK))) {
+            Ok(_) => return Ok(()),
+            Err(Errno::EAGAIN | Errno::EACCES) if start.elapsed() < timeout => {
+                sleep(backoff.advance())
+            }
+            Err(Errno::EAGAIN | Errno::EACCES) => return Err(io::ErrorKind::TimedOut.into()),
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+fn shared_range(lock_type: libc::c_int) -> libc::flock {
+    libc::flock {
+        l_type: lock_type as libc::c_short,
         l_whence: libc::SEEK_SET as libc::c_short,
         l_start: SHARED_LOCK_START,
         l_len: SHARED_LOCK_LENGTH,
         l_pid: 0,
-    };
-    fcntl(&file, FcntlArg::F_SETLKW(&lock))?;
-    let mut bytes = Vec::new();
-    file.read_to_end(&mut bytes)?;
-    Ok(find_rows(&bytes, key))
+    }
 }
 
 fn find_rows(database: &[u8], key: &[u8]) -> Vec<Vec<u8>> {
@@ -126,6 +154,31 @@ mod tests {
             assert_eq!(find_rows(DATABASE, key.as_bytes()), [row.as_bytes()]);
         }
         assert!(find_rows(DATABASE, b"other").is_empty());
+    }
+
+    #[test]
+    fn reader_waits_for_a_writer_until_the_timeout() {
+        let database = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&database, DATABASE).unwrap();
+        // Unlike a traditional lock, this kind also conflicts with locks of the same process.
+        let set_lock = |lock_type| {
+            fcntl(
+                database.as_file(),
+                FcntlArg::F_OFD_SETLK(&shared_range(lock_type)),
+            )
+            .unwrap();
+        };
+        let read = |timeout| rows_starting_with(database.path(), b"id0001", timeout);
+        let moment = Duration::from_millis(20);
+
+        set_lock(libc::F_WRLCK);
+        assert_eq!(read(moment).unwrap_err().kind(), io::ErrorKind::TimedOut);
+        std::thread::scope(|scope| {
+            let reader = scope.spawn(|| read(Duration::from_secs(600)));
+            sleep(moment);
+            set_lock(libc::F_UNLCK);
+            assert_eq!(reader.join().unwrap().unwrap(), [b"id0001x"]);
+        });
     }
 
     proptest! {
