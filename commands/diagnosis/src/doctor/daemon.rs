@@ -4,10 +4,8 @@
 //! warnings for one topic, and [`features`] takes the rest. If the daemon doesn't answer, only
 //! [`check`] reports it, and the others return `None`.
 
-use std::collections::BTreeSet;
-
 use node_api::config::MembershipKind;
-use node_api::status::{About, Warning};
+use node_api::status::{About, PeerState, Status, Warning};
 
 use super::context::Context;
 use super::problem::NodeProblem;
@@ -78,19 +76,26 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
         }
     };
     let remedy = "heddle events shows when it started, and how to fix it";
-    // Skip problems caused by a missing WireGuard key, because the `encryption` check reports them.
-    let explained: BTreeSet<String> = status
-        .peers
-        .iter()
-        .filter(|(_, peer)| peer.missing_key.is_some())
-        .filter_map(|(name, peer)| Some(format!("{name}: {}", peer.reason.as_ref()?)))
-        .collect();
-    let problems = status
-        .problems
-        .iter()
-        .filter(|problem| !explained.contains(*problem))
-        .map(|problem| NodeProblem::error(SUBJECT, problem.to_string(), remedy));
+    let problems = reported_problems(status).map(|text| NodeProblem::error(SUBJECT, text, remedy));
     Some(problems.collect())
+}
+
+/// The daemon's problems, except for peers without a WireGuard key, which the `encryption` check
+/// reports.
+fn reported_problems(status: &Status) -> impl Iterator<Item = &String> {
+    // The daemon lists this node's own problems first, and then one for each failed peer, in the
+    // order of `peers`.
+    let failed = status
+        .peers
+        .values()
+        .filter(|peer| peer.state == PeerState::Failed);
+    let own_count = status.problems.len().saturating_sub(failed.clone().count());
+    let (own, of_peers) = status.problems.split_at(own_count);
+    let unexplained = of_peers
+        .iter()
+        .zip(failed)
+        .filter(|(_, peer)| peer.missing_key.is_none());
+    own.iter().chain(unexplained.map(|(problem, _)| problem))
 }
 
 /// Checks that no node uses another gossip key.
@@ -217,4 +222,33 @@ pub fn fast_path(context: &mut Context) -> Option<Vec<NodeProblem>> {
         )
     });
     Some(unavailable.chain(obstacles).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use node_api::status::{Peer, PendingEncryption};
+
+    use super::*;
+
+    #[test]
+    fn missing_key_is_skipped_whatever_its_wording() {
+        let peer = |state, missing_key| Peer {
+            state,
+            missing_key,
+            ..Peer::default()
+        };
+        let key = Some(PendingEncryption::PeerKey);
+        let peers = [
+            ("n2", peer(PeerState::Probing, key)),
+            ("n3", peer(PeerState::Failed, key)),
+            ("n4", peer(PeerState::Failed, None)),
+        ];
+        let status = Status {
+            problems: ["disk full", "no key", "no route"].map(String::from).into(),
+            peers: peers.map(|(name, peer)| (name.to_owned(), peer)).into(),
+            ..Status::default()
+        };
+        let reported: Vec<_> = reported_problems(&status).collect();
+        assert_eq!(reported, ["disk full", "no route"]);
+    }
 }
