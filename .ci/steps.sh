@@ -49,13 +49,13 @@ until_failure() (
     "$@"
 )
 
-# Prints the results of the steps, then the last lines of their test runners. Fails if a step has failed.
+# Prints the results of the steps, then the last lines of their test runners and any retries. Fails if a step has failed.
 finish() {
     local name
     echo "=== after $SECONDS s; the logs are in $logs"
     cat "$results"
     while IFS=: read -r name _; do
-        grep -E '^([0-9.]+: )?test result: ' "$logs/$name.log" | grep -v ' 0 passed; 0 failed'
+        grep -E '^([0-9.]+: )?(test result|retried): ' "$logs/$name.log" | grep -v ' 0 passed; 0 failed'
     done <"$results"
     ! grep FAILED "$results"
 }

@@ -16,6 +16,9 @@ pub mod kubeadm;
 mod kubectl;
 mod worker;
 
+use std::fs::Permissions;
+use std::io::Write;
+use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -78,17 +81,24 @@ impl Cluster {
         nodes: &[(&str, u8, u8)],
         prepare: impl Fn(&mut Worker) -> Result,
     ) -> Result<Cluster> {
-        // Heddle is not involved in starting Kubernetes, so a retry cannot hide a bug in Heddle.
-        Self::start_once(nodes, &prepare).or_else(|error| {
-            println!("Kubernetes did not start, and gets a second attempt: {error:#}");
-            Self::start_once(nodes, &prepare)
-        })
+        let first = Self::boot(nodes, &prepare)?;
+        let Err(error) = first.wait_for_pod_cidrs() else {
+            return Ok(first);
+        };
+        // This is rare, and its cause is unknown. Heddle doesn't run yet, so a retry cannot hide a
+        // bug in it. The scripts in `.ci` repeat the line below in their summary.
+        let logs = first.save_logs()?;
+        println!(
+            "\nretried: the start of Kubernetes, because a node got no pod CIDR; the logs are in {}\n{error:#}",
+            logs.display()
+        );
+        drop(first);
+        let second = Self::boot(nodes, &prepare)?;
+        second.wait_for_pod_cidrs()?;
+        Ok(second)
     }
 
-    fn start_once(
-        nodes: &[(&str, u8, u8)],
-        prepare: impl Fn(&mut Worker) -> Result,
-    ) -> Result<Cluster> {
+    fn boot(nodes: &[(&str, u8, u8)], prepare: impl Fn(&mut Worker) -> Result) -> Result<Cluster> {
         let programs = Programs {
             dir: find::kubernetes()?,
         };
@@ -104,21 +114,38 @@ impl Cluster {
             worker.boot()?;
             Ok(worker)
         });
-        let cluster = Cluster {
+        Ok(Cluster {
             workers: workers.collect::<Result<_>>()?,
             fabric,
             control_plane,
-        };
-        let expected = cluster.workers.len();
-        let kubectl = cluster.kubectl();
+        })
+    }
+
+    fn wait_for_pod_cidrs(&self) -> Result {
+        let expected = self.workers.len();
+        let kubectl = self.kubectl();
         let registered = Kubectl::retry(REGISTRATION_TIMEOUT, "pod CIDR of each node", || {
             let columns = "custom-columns=NAME:.metadata.name,CIDR:.spec.podCIDR";
             let table = kubectl.run(&format!("get nodes --no-headers -o {columns}"))?;
             ensure!(table.matches('/').count() == expected, "{table}");
             Ok(())
         });
-        registered.map_err(|error| error.context(cluster.logs()))?;
-        Ok(cluster)
+        registered.map_err(|error| error.context(self.logs()))
+    }
+
+    /// Writes the complete log of every program to a new file in `target`, and returns its path.
+    fn save_logs(&self) -> Result<PathBuf> {
+        let (mut file, path) = tempfile::Builder::new()
+            .prefix("kubernetes-start-")
+            .suffix(".log")
+            .permissions(Permissions::from_mode(0o644))
+            .tempfile_in(find::workspace().join("target"))?
+            .keep()?;
+        let of_workers = self.workers.iter().flat_map(Worker::daemons);
+        for daemon in self.control_plane.daemons().chain(of_workers) {
+            writeln!(file, "{}", log_tail(daemon, usize::MAX))?;
+        }
+        Ok(path)
     }
 
     /// `kubectl` with the credentials of the cluster's administrator.
@@ -184,7 +211,12 @@ fn log_tail(daemon: &Daemon, lines: usize) -> String {
     let all = log.lines().filter(|line| !line.contains("perf_event"));
     let all: Vec<&str> = all.collect();
     let last = all[all.len().saturating_sub(lines)..].join("\n");
-    format!("\n--- {}\n{last}", daemon.name())
+    let state = if daemon.is_running() {
+        ""
+    } else {
+        "has exited: "
+    };
+    format!("\n--- {state}{}\n{last}", daemon.name())
 }
 
 /// The first of the objects that has this kind.

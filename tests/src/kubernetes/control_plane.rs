@@ -197,12 +197,16 @@ impl ControlPlane {
 
     /// The last lines of each program's log.
     pub fn logs(&self) -> String {
-        let all = self
-            .etcd
+        self.daemons()
+            .map(|daemon| super::log_tail(daemon, 3))
+            .collect()
+    }
+
+    pub(super) fn daemons(&self) -> impl Iterator<Item = &Daemon> {
+        self.etcd
             .iter()
             .chain(&self.api_server)
-            .chain(&self.controllers);
-        all.map(|daemon| super::log_tail(daemon, 3)).collect()
+            .chain(&self.controllers)
     }
 
     fn start_program<'a>(

@@ -402,13 +402,20 @@ impl Worker {
 
     /// The last lines of each program's log.
     pub fn logs(&self) -> String {
-        let Some(running) = &self.running else {
+        if self.running.is_none() {
             return format!("\n{} is powered off", self.name);
-        };
-        let all = [&running.containerd, &running.kubelet]
-            .into_iter()
-            .chain(&running.kube_proxy);
-        all.map(|daemon| super::log_tail(daemon, 3)).collect()
+        }
+        self.daemons()
+            .map(|daemon| super::log_tail(daemon, 3))
+            .collect()
+    }
+
+    pub(super) fn daemons(&self) -> impl Iterator<Item = &Daemon> {
+        self.running.iter().flat_map(|running| {
+            [&running.containerd, &running.kubelet]
+                .into_iter()
+                .chain(&running.kube_proxy)
+        })
     }
 
     /// The log of containerd since its start.
