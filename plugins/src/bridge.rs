@@ -26,7 +26,6 @@ use netlink::Handle;
 use self::announcement::Announcement;
 use self::conf::BridgeConf;
 pub use self::description::describe;
-pub use self::flooding::stop as stop_flooding;
 use self::port::NewPort;
 use crate::disconnection;
 use crate::shared::error::{Failures, kernel};

@@ -23,8 +23,8 @@ use super::lock;
 use super::name_sources::{count_ignored, normalise, parse_addresses};
 
 const NETWORKS: &str = ".networks=";
-/// Introduces the word that lists the networks with their allowed ports. Release 0.6.0 must still
-/// be able to read [`NETWORKS`] but cannot parse ports, so the ports have a word of their own.
+/// Introduces the word that lists the networks with their allowed ports. [`NETWORKS`] lists them
+/// without ports.
 const PORTS: &str = ".ports=";
 const CONTAINER: &str = ".container=";
 const IGNORED: &str = ".ignored=";

@@ -42,7 +42,7 @@ pub struct Node {
 
 /// A node's public WireGuard key, in the format of signed gossip records. Peers use only `keys[0]`.
 /// `keys[1]` is the next key while the node prepares a key rotation, and otherwise equals
-/// `keys[0]`. Only older releases set `uses_second`.
+/// `keys[0]`. `uses_second` is unused, but stored records have a signature that covers it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct TunnelKeys {
     pub keys: [[u8; 32]; 2],

@@ -140,9 +140,6 @@ pub async fn follow_ipvs() -> Infallible {
 /// Repairs immediately, and then after each change. After a failure, retries the full repair with
 /// exponential backoff.
 fn run(changes: &Receiver<Change>, paths: &SharedFlowTable, output: &watch::Sender<PluginRules>) {
-    for failure in repair::bridge_ports().failures {
-        warn!(%failure, "cannot stop the bridge from copying a container's frames to others");
-    }
     let mut change = Change::Tables;
     let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
     loop {

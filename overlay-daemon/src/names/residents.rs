@@ -8,9 +8,6 @@
 //! | `-.shop.-internal` | the network `shop` is internal |
 //! | `-.shop.53_udp.-ports.-name` | its interface's port list for `shop` includes 53/udp |
 //!
-//! Release 0.6.0 doesn't know port lists. It reads the last form as a name in a network without
-//! containers, so the record has no effect there.
-//!
 //! A container that is only in the default network has none of these records.
 //!
 //! The `-.` prefix is `ESSENTIAL`, which gives these records priority over names when a table is

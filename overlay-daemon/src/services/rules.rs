@@ -127,9 +127,6 @@ impl Layout {
 
     /// Replaces a previous layout's rules with this layout's.
     pub fn rewrite(&self, transaction: &mut Transaction) {
-        // The previous release has fewer chains, and gives `TRANSLATED` a different priority. The
-        // kernel cannot change a priority in place, so delete that chain first.
-        transaction.delete_chain(TRANSLATED);
         for (name, hook) in CHAINS {
             transaction.add_chain(&Chain { name, hook });
             transaction.flush_chain(name);

@@ -43,7 +43,7 @@ pub fn describe(call: &Call, links: &HostLinks, contents: &mut Contents) -> Resu
 }
 
 /// Reads the container interface's MAC from the result of a recorded ADD.
-pub(super) fn container_mac(call: &Call) -> Result<Mac> {
+fn container_mac(call: &Call) -> Result<Mac> {
     let mut interfaces = previous(call)?.interfaces.iter();
     let interface = interfaces.find(|entry| is_container_interface(call, entry));
     let mac = interface.and_then(|entry| entry.mac.as_ref()?.parse().ok());

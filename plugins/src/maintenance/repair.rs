@@ -103,30 +103,6 @@ fn repair_table(
     })
 }
 
-/// Turns off unicast flooding on the bridge ports of running pods, where ADD left it on and the pod
-/// doesn't need it.
-pub fn bridge_ports() -> Outcome {
-    let mut outcome = Outcome::default();
-    if let Err(error) = repair_bridge_ports(&mut outcome) {
-        outcome.failures.push(error);
-    }
-    outcome
-}
-
-fn repair_bridge_ports(outcome: &mut Outcome) -> Result<()> {
-    let Attachments { links, records, .. } = Attachments::read()?;
-    let mut host = netlink::Handle::new().map_err(kernel)?;
-    for record in records.iter().filter(|it| it.kind == RulePlugin::Bridge) {
-        // Skip unreadable records. They are already reported when the nftables tables are repaired.
-        if let Ok(Some(call)) = record.read()
-            && let Err(error) = bridge::stop_flooding(&mut host, &call, &links)
-        {
-            outcome.record_failure(&record.owner, &error);
-        }
-    }
-    Ok(())
-}
-
 /// Repairs what the `firewall` plugin added to the iptables FORWARD chain and to firewalld's zones.
 pub fn host_firewalls() -> Outcome {
     let mut outcome = Outcome::default();

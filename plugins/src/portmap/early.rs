@@ -27,9 +27,6 @@ const DNS_PORT: u16 = 53;
 const PODMAN_BRIDGE_PREFIX: &str = "podman";
 /// Our Docker driver starts its container ids with this prefix.
 const DOCKER_ID_PREFIX: &str = "docker-";
-/// The [`EARLY_PORTS`] value for a call without early ports. If a record has no value, the repair
-/// code of release 0.6.0 guesses whether its ports are early, so we record this value explicitly.
-const EARLY_NONE: &str = "none";
 
 /// Which ports the caller wants to be early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,23 +64,18 @@ impl EarlyPorts {
     }
 }
 
-/// Decides which of an ADD's ports are early, and returns the `CNI_ARGS` to record. If the caller
-/// left the decision to us, we add our decision to the recorded arguments, because a repair cannot
-/// enter the container's namespace to decide again.
+/// Decides which of an ADD's ports are early, and returns the `CNI_ARGS` to record. If we make the
+/// ports early on our own, we add that to the recorded arguments, because a repair cannot enter the
+/// container's namespace to decide again.
 pub fn decide(call: &Call) -> (EarlyPorts, Cow<'_, str>) {
-    if !is_undecided(call) {
+    if !(is_undecided(call) && may_check_sources(call) && has_another_network(call)) {
         return (EarlyPorts::of(call), call.args.raw().into());
     }
-    let (early, value) = if may_check_sources(call) && has_another_network(call) {
-        (EarlyPorts::All, EARLY_ALL)
-    } else {
-        (EarlyPorts::None, EARLY_NONE)
-    };
     let args = match call.args.raw() {
-        "" => format!("{EARLY_PORTS}={value}"),
-        args => format!("{args};{EARLY_PORTS}={value}"),
+        "" => format!("{EARLY_PORTS}={EARLY_ALL}"),
+        args => format!("{args};{EARLY_PORTS}={EARLY_ALL}"),
     };
-    (early, args.into())
+    (EarlyPorts::All, args.into())
 }
 
 /// Whether it is up to us to decide if the ports are early. Our Docker driver's ports always are,

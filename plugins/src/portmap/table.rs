@@ -214,8 +214,8 @@ pub fn delete(transaction: &mut Transaction, chains: &[ChainInfo]) {
         .flat_map(|maps| [maps.targets, maps.policies, maps.hairpins])
         .collect();
     sets.push(LOCALNET_LINKS);
-    // A table inherited from 0.6.0 may lack the IPVS sets. Deleting a missing set would fail, so
-    // create them first.
+    // On a host without the daemon, the table lacks the IPVS sets if its containers have been
+    // running since 0.6.0. Deleting a missing set would fail, so create them first.
     if chains.iter().any(|chain| chain.name == LOOKUPS) {
         add_ipvs_sets(transaction);
     }

@@ -50,9 +50,6 @@ pub struct PathReply {
     /// Whether Heddle has a route back to the source. True for sources outside the peers' pod
     /// CIDRs.
     pub has_return_route: bool,
-    /// Always true. The field exists for `heddle trace` of 0.6.0, which skips its port test if the
-    /// value is false.
-    pub ignores_port_probes: bool,
 }
 
 /// Where a route leads. The order of the variants is the wire format.
@@ -116,6 +113,8 @@ impl PathQuery {
 impl PathReply {
     pub fn encode(&self, id: u64) -> Vec<u8> {
         let mut bytes = datagram(Kind::PathReply, id, self);
+        // The previous release expects one more flag, which it doesn't use.
+        bytes.push(u8::from(true));
         bytes.truncate(QUERY_LENGTH);
         bytes
     }
@@ -167,7 +166,6 @@ mod tests {
             bridge: Some(interface),
             pod: PodState::Interface(interface),
             has_return_route: true,
-            ignores_port_probes: true,
         };
         let encoded = reply.encode(7);
         assert!(encoded.len() < encoded_query.len());

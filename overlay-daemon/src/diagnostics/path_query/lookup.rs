@@ -50,7 +50,6 @@ pub fn lookup(
         bridge: bridge.as_ref().map(interface_state),
         pod: pod_state(&mut handle, &config.network, query.dst)?,
         has_return_route: has_return_route(report, &mut handle, query.src),
-        ignores_port_probes: true,
     })
 }
 

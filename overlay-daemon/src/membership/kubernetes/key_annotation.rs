@@ -7,10 +7,8 @@
 //! | exposed | `KEY` | `KEY,NEXT` |
 //! | trusting | `KEY,KEY` (the same key twice) | `KEY, NEXT` (with a space) |
 //!
-//! The trust flag has no annotation of its own for two reasons. First, the flag only matters for a
-//! node with a key, and peers must learn both at once. Second, a separate annotation would go stale
-//! after a downgrade. An older daemon reads `KEY,KEY` as one key, and rewrites its own annotation
-//! as `KEY`, which clears the flag.
+//! The trust flag has no annotation of its own, because it only matters for a node with a key, and
+//! peers must learn both at once.
 
 use node_api::TunnelKeys;
 use node_api::tunnel_keys::{decode_key, encode_key};
@@ -24,19 +22,10 @@ pub(super) fn encode(keys: &TunnelKeys, is_trusting: bool) -> String {
     }
 }
 
-/// Returns `None` if the value is invalid. Also accepts `KEY,KEY,second`, which the previous
-/// release writes while it uses its second WireGuard device.
+/// Returns `None` if the value is invalid.
 pub(super) fn decode_keys(value: &str) -> Option<TunnelKeys> {
-    let parts: Vec<&str> = value.split(',').collect();
-    let keys = match parts[..] {
-        [key] => [decode_key(key)?; 2],
-        [first, second] | [first, second, "second"] => [decode_key(first)?, decode_key(second)?],
-        _ => return None,
-    };
-    Some(TunnelKeys {
-        keys,
-        uses_second: parts.len() == 3,
-    })
+    let (key, next) = value.split_once(',').unwrap_or((value, value));
+    Some(TunnelKeys::with_next(decode_key(key)?, decode_key(next)?))
 }
 
 pub(super) fn is_trusting(value: &str) -> bool {
@@ -58,15 +47,6 @@ mod tests {
                 assert_eq!(decode_keys(&value), Some(keys));
                 assert_eq!(is_trusting(&value), trust);
             }
-        }
-    }
-
-    #[test]
-    fn node_with_two_devices_is_exposed() {
-        let [a, b] = [[1; 32], [2; 32]].each_ref().map(encode_key);
-        for value in [format!("{a},{b}"), format!("{a},{a},second")] {
-            assert_eq!(decode_keys(&value).unwrap().key(), [1; 32]);
-            assert!(!is_trusting(&value));
         }
     }
 
