@@ -55,8 +55,8 @@ use clap::{Parser, Subcommand};
 use clap_complete::Shell;
 use cli_common::options;
 use cli_common::output::{Failure, Format, Result, block_on, print_error, print_verbatim};
-use diagnosis::api;
 use host_setup::{Install, Settings, cleanup, forget};
+use local_node::api;
 
 use self::report::ReportScope;
 

@@ -44,6 +44,6 @@ fn json_output_is_documented() {
     assert_schema_documented::<Vec<status::ListedService>>("services");
     assert_schema_documented::<electors::ElectorsStatus>("electors");
     assert_schema_documented::<Vec<cluster::Node>>("cluster");
-    assert_schema_documented::<provision::Facts>("facts");
+    assert_schema_documented::<host_facts::Facts>("facts");
     assert_schema_documented::<cluster::Connectivity>("cluster-check");
 }

@@ -7,12 +7,6 @@ use std::time::Duration;
 use base::IpFamily;
 use ipnetwork::IpNetwork;
 
-/// The first address in `cidr` that a pod can get, which follows the network address and the
-/// gateway. Falls back to the CIDR's own address if the range is too small.
-pub fn first_pod(cidr: IpNetwork) -> IpAddr {
-    cidr.iter().nth(2).unwrap_or(cidr.ip())
-}
-
 /// A node's address in the overlay, which is the network address of its pod CIDR.
 pub fn overlay_address(pod_cidrs: &[IpNetwork], family: IpFamily) -> Option<IpAddr> {
     let mut addresses = pod_cidrs.iter().map(IpNetwork::network);

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use foreign_rules::FilterHook;
 use itertools::Itertools;
+use local_node::{firewall, packet_filter};
 use node_api::config::Config;
 use node_api::socket::services::ServiceNames;
 use node_api::status::Status;
@@ -18,7 +19,7 @@ use serde::Serialize;
 
 use self::echo::EchoServer;
 use self::pods::TestPod;
-use crate::{firewall, packet_filter, trace};
+use crate::trace;
 
 /// Runtimes copy the name servers in this file into pods.
 const RESOLV_CONF: &str = "/etc/resolv.conf";

@@ -5,10 +5,10 @@ use std::net::IpAddr;
 
 use cni::networks::DEFAULT;
 use itertools::Itertools;
+use local_node::client;
 use node_api::config::Config;
 use node_api::socket::names::{ListedName, NameOrigin, NameState, PATH};
 
-use crate::client;
 use crate::pods::{Pod, docker_leases, pods};
 
 /// Container id prefixes shorter than this are too ambiguous.

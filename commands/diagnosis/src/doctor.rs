@@ -14,7 +14,6 @@ mod daemon;
 mod disks;
 mod drops;
 mod encryption;
-mod first_results;
 mod forward_policy;
 mod forwarding;
 mod heartbeats;
@@ -41,6 +40,7 @@ mod sysctls;
 mod versions;
 mod vpn;
 
+use local_node::client;
 use netlink::sysctl::Tree;
 use node_api::Severity;
 use node_api::config::Config;
@@ -48,12 +48,8 @@ use node_api::status::Status;
 use serde::Serialize;
 
 use self::context::Context;
-pub use self::first_results::settled_status;
-pub use self::kernel::check_kernel_usable;
-pub use self::names::dns_option_advice;
 use self::problem::NodeProblem;
 pub use self::problem::Sysctl;
-use crate::client;
 
 struct Check {
     name: &'static str,

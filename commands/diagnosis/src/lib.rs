@@ -5,10 +5,7 @@
 //! trace therefore cannot see into pods on other nodes.
 //!
 //! # Terms
-//! - An *opening* is traffic that the host's firewall has to accept: new connections to ports on
-//!   this host, or forwarded packets for one of the cluster's address ranges.
-//! - A *blockade* is another program's firewall chain that refuses openings. It is *certain* unless
-//!   a rule that we cannot evaluate might accept the packets.
+//! - *Openings* and *blockades* are defined in the crate `local-node`.
 //! - A *guard* is a built-in firewall rule that protects the node or other pods.
 //! - A *network* is a named group of containers that may reach each other. Containers that don't
 //!   specify one are in the default network. Containers in an *internal* network can only reach
@@ -21,7 +18,6 @@
 //! - A *frontend* is one combination of a Service's address, port and protocol.
 //!
 //! # Layout
-//! - [`client`]: requests to the daemon's status API
 //! - [`doctor`]: checks for known causes of lost connectivity; [how to add one](doctor)
 //! - [`trace`]: the path of a packet, hop by hop
 //! - [`check`]: connections between two temporary pods, the node and its peers
@@ -29,26 +25,22 @@
 //! - [`directory`]: container lookup by name, id or interface
 //! - [`services`]: the Services that this node implements
 //! - [`cluster`]: the state of all nodes, and the connections between them
-//! - [`firewall`]: what a node needs from the host's firewall, and the rules that refuse it
 //! - [`gc`]: cleanup of what deleted pods left behind
 //! - [`report`]: an archive for bug reports
-//! - `inventory`, `packet_filter`: the leases and links of this node's pods, and other programs'
-//!   firewall rules
+//! - `inventory`: the leases and links of this node's pods
+//! - `legacy_proxy`: kube-proxy's chains in iptables-legacy
 //! - `addresses`: helpers for IP addresses
 
 mod addresses;
-pub mod api;
 pub mod check;
-pub mod client;
 pub mod cluster;
 pub mod directory;
 pub mod doctor;
-pub mod firewall;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 pub mod gc;
 mod inventory;
-mod packet_filter;
+mod legacy_proxy;
 pub mod pods;
 pub mod report;
 pub mod services;

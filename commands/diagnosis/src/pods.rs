@@ -15,15 +15,6 @@ use serde::Serialize;
 
 use crate::inventory::{Error, Inventory};
 
-/// The word for a workload in messages: "pod" on Kubernetes, and "container" elsewhere.
-pub(crate) fn workload(config: &Config) -> &'static str {
-    if config.membership == MembershipKind::Kubernetes {
-        "pod"
-    } else {
-        "container"
-    }
-}
-
 /// The remedy for a pod or container whose network setup is damaged.
 pub(crate) fn recreate_remedy(config: &Config) -> &'static str {
     if config.membership == MembershipKind::Kubernetes {

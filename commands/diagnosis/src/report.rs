@@ -13,6 +13,7 @@ use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use cni::files;
+use local_node::client;
 use node_api::config::{Config, REDACTED, Secret};
 use node_api::escape;
 use node_api::socket::events::Event;
@@ -22,7 +23,7 @@ use serde::Serialize;
 use tar::{Builder, Header};
 
 use crate::cluster::{self, Node};
-use crate::{client, doctor, gc, services};
+use crate::{doctor, gc, services};
 
 /// File names and the commands whose output they contain.
 const COMMANDS: [(&str, &str); 13] = [

@@ -3,13 +3,12 @@
 use std::net::IpAddr;
 
 use hyper::{Method, StatusCode};
+use local_node::client;
 use netlink::nft;
 use node_api::config::{Config, MembershipKind};
 use node_api::socket::services::{ServiceNames, ServiceSelection};
 use node_api::status::{ListedService, ServicePage};
 use node_host::tables::SERVICES_TABLE;
-
-use crate::client;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {

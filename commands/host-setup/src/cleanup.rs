@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use cli_common::output::{Failure, Result, print};
-use diagnosis::api;
+use local_node::api;
 use node_api::config::Config;
 use overlay_daemon::commands::{Cleanup, check_cleanup};
 

@@ -2,10 +2,10 @@
 //! `heddle provision` describe. It changes nothing.
 
 use cli_common::output::Result;
-use diagnosis::api;
+use host_facts::differences::{Description, Differences};
 use itertools::Itertools;
+use local_node::api;
 use node_api::config::Config;
-use provision::differences::{Description, Differences};
 
 use crate::networks::{self, Runtimes};
 use crate::settings::Settings;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use clap::Args;
 use cli_common::output::{Failure, Result, exit_code};
-use diagnosis::client;
+use local_node::client;
 
 use crate::location;
 use crate::process::{is_this_binary, output_of};

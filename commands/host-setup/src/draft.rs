@@ -4,9 +4,9 @@
 use std::net::IpAddr;
 
 use cli_common::output::{Failure, Result, print_error};
-use diagnosis::api::is_daemon_running;
-use diagnosis::doctor::check_kernel_usable;
 use itertools::Itertools;
+use local_node::api::is_daemon_running;
+use local_node::kernel::check_kernel_usable;
 use netlink::Handle;
 use node_api::Problem;
 use node_api::config::{Config, ConfigText, EncryptionLevel, PublicAddress, SettingKey};

@@ -11,9 +11,9 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use cli_common::output::{Failure, Result, print_error};
-use diagnosis::api::call;
 use hyper::Method;
 use itertools::Itertools;
+use local_node::api::call;
 use node_api::config::Config;
 use node_api::socket::electors::{ChangeState, ElectorsStatus, count_changes};
 use tokio::time::sleep;

@@ -3,16 +3,15 @@
 use std::path::Path;
 
 use cli_common::output::Result;
-use diagnosis::api;
-use diagnosis::client;
+use host_facts::facts::{Cluster, Daemon, Facts, Installed, MembershipState};
 use itertools::Itertools;
+use local_node::{api, client};
 use netlink::Handle;
 use node_api::config::{Config, MembershipKind, PublicAddress, Routing};
 use node_api::names::TUNNEL;
 use node_api::state_files::UPGRADE;
 use node_api::status::EncryptionMode;
 use overlay_daemon::{commands, inspect};
-use provision::facts::{Cluster, Daemon, Facts, Installed, MembershipState};
 
 use crate::settings::Settings;
 use crate::systemd::Unit;

@@ -12,8 +12,8 @@ mod firewalld;
 mod ufw;
 
 use cli_common::output::{Failure, Result, print};
-use diagnosis::api;
-use diagnosis::firewall::{blockades, blockades_in_use, openings, vpn_interfaces};
+use local_node::api;
+use local_node::firewall::{blockades, blockades_in_use, openings, vpn_interfaces};
 use netlink::Handle;
 use node_api::config::Config;
 use node_api::status::Status;

@@ -4,10 +4,9 @@
 use std::process::ExitCode;
 
 use cli_common::output::{Failure, Result, print};
-use diagnosis::api;
-use diagnosis::client;
 use hyper::{Method, StatusCode};
 use itertools::Itertools;
+use local_node::{api, client};
 use node_api::config::{Config, EncryptionLevel, MembershipKind};
 use node_api::status::{PeerState, Status};
 use node_api::view::printable_name;

@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use cli_common::output::{Failure, Result, print, print_error};
-use diagnosis::api::call;
 pub use gossip::AbsentNodes;
 use hyper::Method;
+use local_node::api::call;
 use node_api::config::Config;
 use node_api::socket::electors::RotationProgress;
 use tokio::time::sleep;

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use clap::Args;
 use cli_common::output::{Failure, Result, print, print_error};
-use diagnosis::api::is_daemon_running;
-use diagnosis::doctor::dns_option_advice;
 use installer::platform::{DOCKER_SNAP, DOCKER_SNAP_REMEDY, MislabelledBinary, uses_docker_snap};
 use ipnetwork::IpNetwork;
+use local_node::api::is_daemon_running;
+use local_node::kernel::dns_option_advice;
 use node_api::config::{Config, ConfigText, PublicAddress};
 use node_api::status::Status;
 use node_api::tunnels::EncryptionMode;

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use cli_common::output::{Failure, Result, print, print_error};
-use diagnosis::api;
 use hyper::Method;
+use local_node::api;
 use node_api::config::{Config, MembershipKind};
 use node_api::host::identity::StoredIdentity;
 use node_api::socket::electors::ChangeState;

@@ -6,9 +6,9 @@ use std::process::{Command, ExitCode};
 use cli_common::output::{Failure, Result, print, print_error};
 use cni::netavark::{self, CONFLIST_OPTION, DRIVER};
 use cni::networks::{Access, Networks, PORTS_OPTION};
+use host_facts::WantedNetwork;
 use installer::Podman;
 use node_api::config::Config;
-use provision::WantedNetwork;
 use serde_json::Value;
 
 use crate::process::output_of;

@@ -5,7 +5,7 @@
 use std::path::Path;
 
 use cli_common::output::{Failure, Result};
-use diagnosis::client;
+use local_node::client;
 use netlink::{Handle, Link};
 use node_api::config::Config;
 use node_api::release::{OLDEST_SUPPORTED, is_too_old};

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use cli_common::output::{Failure, Result};
-use diagnosis::api::is_daemon_running;
-use diagnosis::client;
 use installer::is_same_file;
+use local_node::api::is_daemon_running;
+use local_node::client;
 use nix::unistd::Pid;
 use node_api::config::Config;
 use procfs::process::Process;

@@ -10,10 +10,10 @@
 use std::time::{Duration, Instant};
 
 use cli_common::output::{Failure, Result, counted, print_error};
-use diagnosis::api;
-use diagnosis::firewall::{Blockade, blockades};
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
+use local_node::api;
+use local_node::firewall::{Blockade, blockades};
 use node_api::config::{Config, MembershipKind};
 use node_api::status::{Peer, PeerState, Received, Status};
 use node_api::tunnels::EncryptionMode;

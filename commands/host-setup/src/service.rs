@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use cli_common::output::{Failure, Result};
-use diagnosis::api::is_daemon_running;
+use local_node::api::is_daemon_running;
 use nix::sys::signal::{Signal, kill};
 use node_api::config::Config;
 use tokio::time::sleep;
@@ -34,7 +34,7 @@ pub async fn stop_daemon(settings: &Settings, config: &Config) -> Result<()> {
 
 /// Sends SIGTERM to the daemon listening on the socket, if any, and waits for it to exit.
 pub async fn terminate(config: &Config) -> Result<()> {
-    if let Some(process) = diagnosis::client::daemon_process(&config.run_dir).await {
+    if let Some(process) = local_node::client::daemon_process(&config.run_dir).await {
         kill(process, Signal::SIGTERM)?;
     }
     let deadline = Instant::now() + STOP_TIMEOUT;

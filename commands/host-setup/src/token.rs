@@ -1,8 +1,8 @@
 //! Creates the tokens with which hosts join.
 
 use cli_common::output::Result;
-use diagnosis::api;
 use hyper::Method;
+use local_node::api;
 use node_api::config::Config;
 
 /// The use count that requests a token with unlimited uses.

@@ -9,8 +9,8 @@ use std::process::ExitCode;
 use clap::Args;
 use cli_common::output::{Failure, Result, print};
 use cni::files;
-use diagnosis::api;
 use installer::{Notice, Options};
+use local_node::api;
 use node_api::config::{Config, ConfigText, MembershipKind};
 
 use crate::draft::is_written_by_setup;

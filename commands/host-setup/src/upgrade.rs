@@ -22,8 +22,8 @@ use std::time::Duration;
 
 use clap::Args;
 use cli_common::output::{Failure, Result, counted, print, print_error, readiness};
-use diagnosis::api;
 use ipnetwork::IpNetwork;
+use local_node::api;
 use node_api::config::{Config, SettingKey};
 use node_api::status::Status;
 use node_api::tunnels::EncryptionMode;

@@ -5,10 +5,11 @@ use std::time::{Duration, Instant};
 use std::{mem, thread};
 
 use cli_common::output::{Failure, Result};
+use host_facts::Facts;
+use host_facts::differences::Differences;
 use itertools::Itertools;
 use node_api::config::PublicAddress;
 
-use crate::differences::Differences;
 use crate::host::Host;
 use crate::login::connect_all;
 use crate::parallel::in_parallel;
@@ -17,7 +18,7 @@ use crate::shell::{random_number, random_word};
 use crate::survey::SurveyedHost;
 use crate::terminal::report;
 use crate::tunnels::shared_family;
-use crate::{Binaries, Destination, Facts, Options, lock};
+use crate::{Binaries, Destination, Options, lock};
 
 /// How long to wait for another run to release its locks. This is long enough for the last command
 /// of an interrupted run to finish.

@@ -5,17 +5,18 @@ use std::path::Path;
 use std::time::Duration;
 
 use cli_common::output::{Failure, Result};
+use host_facts::Facts;
+use host_facts::differences::Differences;
+use host_facts::facts::MembershipState;
 use itertools::Itertools;
 use serde::de::DeserializeOwned;
 
 use crate::connection::Wait;
-use crate::differences::Differences;
-use crate::facts::MembershipState;
 use crate::findings::Finding;
 use crate::shell::{Reply, Shell, quote};
 use crate::terminal::report;
 use crate::upload::upload;
-use crate::{Binaries, Destination, Facts, Options, VERSION};
+use crate::{Binaries, Destination, Options, VERSION};
 
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// Prints the path of the installed `heddle`. Tries the unit's `ExecStart` first, which covers a

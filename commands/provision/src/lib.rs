@@ -2,7 +2,7 @@
 //! user's own `ssh`.
 //!
 //! A *run* is one invocation of that command. It keeps a root shell open on each host. First it
-//! gathers the [`Facts`] of all hosts in parallel, and works out how each host differs from the
+//! gathers the facts of all hosts in parallel, and works out how each host differs from the
 //! requested state. Then it builds a plan, and only then executes commands such as
 //! `heddle upgrade`, `init`, `join` and `config set`, one host at a time. It stores no state: a
 //! second run inspects the hosts to find out what is left to do.
@@ -23,32 +23,27 @@
 //! - `fleet`: connects to, locks and inspects all hosts
 //! - `survey`, `plan`: what is known about each host, and the steps derived from that knowledge
 //! - `tunnels`: which hosts will need WireGuard
-//! - `host`, `upload`, `lock`: the commands that run on a host
-//! - [`facts`], [`differences`]: what those commands print
+//! - `host`, `upload`, `lock`: the commands that run on a host; the crate `host-facts` has what
+//!   they print
 //! - `login`, `shell`, `connection`, `ssh`, `question`: logging in, becoming root, and timeouts
 //! - `parallel`, `terminal`: threads, and progress messages
-//! - `options`, `binaries`, `destination`, `setting`, `network`: the command line and the local
-//!   binaries
+//! - `options`, `binaries`, `destination`: the command line and the local binaries
 
 mod binaries;
 mod connection;
 mod destination;
 mod diagnosis;
-pub mod differences;
-pub mod facts;
 mod findings;
 mod fleet;
 mod host;
 mod lock;
 mod login;
-mod network;
 mod options;
 mod parallel;
 mod pending;
 mod plan;
 mod question;
 mod run;
-mod setting;
 mod shell;
 mod ssh;
 mod summary;
@@ -59,11 +54,8 @@ mod upload;
 
 pub use binaries::Binaries;
 use destination::Destination;
-pub use facts::Facts;
-pub use network::WantedNetwork;
 pub use options::Options;
 pub use question::intercept_question;
 pub use run::run;
-pub use setting::Setting;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");

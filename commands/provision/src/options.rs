@@ -5,13 +5,15 @@ use std::time::Duration;
 
 use clap::Args;
 use cli_common::output::{Failure, Result};
+use host_facts::differences::Description;
+use host_facts::{Setting, WantedNetwork};
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use node_api::config::PublicAddress;
 
-use crate::differences::Description;
-use crate::setting::TRUSTED_NETWORKS;
-use crate::{Destination, Setting, WantedNetwork};
+use crate::Destination;
+
+pub(crate) const TRUSTED_NETWORKS: &str = "trusted_networks";
 
 #[derive(Debug, Default, Args)]
 #[command(after_help = "\

@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use host_facts::Facts;
 use itertools::Itertools;
 use node_api::status::PendingEncryption;
-
-use crate::Facts;
 
 /// The maximum number of pairs that the message lists for each cause.
 const LISTED_PAIRS: usize = 5;
@@ -58,8 +57,9 @@ fn cause(own: &str, peer: &str, step: PendingEncryption) -> String {
 mod tests {
     use PendingEncryption::{Handshake, OwnKey, PeerKey};
 
+    use host_facts::facts::Daemon;
+
     use super::*;
-    use crate::facts::Daemon;
 
     fn host(node: &str, pending: &[(&str, PendingEncryption)]) -> Facts {
         let pending = pending.iter().map(|&(peer, step)| (peer.into(), step));

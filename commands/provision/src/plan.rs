@@ -3,16 +3,17 @@
 #[cfg(test)]
 mod tests;
 
+use host_facts::Facts;
+use host_facts::facts::{Cluster, MembershipState};
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use node_api::config::{Config, MembershipKind};
 use node_api::release::{OLDEST_SUPPORTED, is_too_old};
 use node_api::status::EncryptionMode;
 
-use crate::facts::{Cluster, MembershipState};
 use crate::survey::SurveyedHost;
 use crate::tunnels::{self, MissingTunnels};
-use crate::{Destination, Facts, Options, VERSION};
+use crate::{Destination, Options, VERSION};
 
 /// The maximum number of nodes that [`Refusal::Unlisted`] names.
 const LISTED_NODES: usize = 5;

@@ -7,8 +7,8 @@ use cli_common::output::{Failure, Result, exit_code, print_error};
 use itertools::Itertools;
 
 use crate::fleet::{Fleet, HostFailure, INSPECT};
+use crate::options::TRUSTED_NETWORKS;
 use crate::plan::{Action, Step, check_all_listed, plan};
-use crate::setting::TRUSTED_NETWORKS;
 use crate::survey::SurveyedHost;
 use crate::terminal::report;
 use crate::{Binaries, Options, diagnosis, pending, summary};

@@ -1,13 +1,14 @@
 //! The progress messages for the steps, and the table with each host's result.
 
 use cli_common::output::{Result, UNLIMITED_COLUMNS, print, table};
+use host_facts::Setting;
+use host_facts::differences::ChangedSetting;
 use itertools::Itertools;
 
-use crate::differences::ChangedSetting;
+use crate::Options;
 use crate::plan::{Action, Step};
 use crate::survey::SurveyedHost;
 use crate::terminal::report;
-use crate::{Options, Setting};
 
 /// An action's progress message, and the words that follow "cannot" if the action fails.
 pub fn activity(action: Action) -> (&'static str, &'static str) {

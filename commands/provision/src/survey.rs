@@ -2,11 +2,12 @@
 
 use std::net::IpAddr;
 
+use host_facts::Facts;
+use host_facts::differences::Differences;
+use host_facts::facts::MembershipState;
 use node_api::status::EncryptionMode;
 
-use crate::differences::Differences;
-use crate::facts::MembershipState;
-use crate::{Destination, Facts, Options};
+use crate::{Destination, Options};
 
 /// A listed host, with the version and the hashes of the binaries that it should run.
 #[derive(Clone, Debug)]

@@ -10,12 +10,13 @@
 use std::fmt;
 use std::net::IpAddr;
 
+use host_facts::Facts;
 use node_api::config::{Config, Encryption, ExposingSetting, PublicAddress, Routing};
 use node_api::status::EncryptionMode;
 use node_api::trust::{EncryptionCause, PeerPosition, Trust};
 
+use crate::Options;
 use crate::survey::SurveyedHost;
-use crate::{Facts, Options};
 
 const NO_WIREGUARD: &str =
     "this kernel has no WireGuard: run `modprobe wireguard`, or use a kernel that has that module";

@@ -3,8 +3,8 @@
 use std::process::ExitCode;
 
 use cli_common::output::{Format, Result, exit_code, table, wrapped_line};
-use diagnosis::api;
 use itertools::Itertools;
+use local_node::api;
 use node_api::config::Config;
 use node_api::status::BgpSession;
 

@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 
 use cli_common::output::{Format, Result, exit_code, round_trip, wrapped_line};
-use diagnosis::api;
 use diagnosis::check::{self, Connection};
+use local_node::api;
 use node_api::config::Config;
 
 pub async fn run(config: &Config, targets: &[SocketAddr], format: Format) -> Result {

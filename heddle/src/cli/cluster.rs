@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 
 use cli_common::output::{Format, Result, exit_code, readiness, table, wrapped_line};
-use diagnosis::api;
 use diagnosis::cluster::{
     Connectivity, Difference, Node, TooOld, check as evaluate, differences, format_groups, nodes,
     some_of,
 };
 use itertools::Itertools;
+use local_node::api;
 use node_api::config::{Config, MembershipKind};
 
 use super::status::established_of;

@@ -7,14 +7,15 @@ use std::path::Path;
 
 use cli_common::options::Doctor;
 use cli_common::output::{Result, counted, exit_code, label, print, wrapped, wrapped_line};
-use diagnosis::client;
 use diagnosis::doctor::{self, Finding};
 use itertools::Itertools;
+use local_node::client;
+use local_node::first_results::settled_status;
 use node_api::Severity;
 use node_api::config::Config;
 
 pub async fn run(config: &Config, file: &Path, options: Doctor) -> Result {
-    let status = doctor::settled_status(&config.run_dir).await;
+    let status = settled_status(&config.run_dir).await;
     let mut findings = doctor::examine(config, status)?;
     if options.fix {
         for sysctl in doctor::fix(config, &findings)? {

@@ -3,8 +3,8 @@
 use std::process::ExitCode;
 
 use cli_common::output::{Failure, Result, print};
-use diagnosis::client;
 use hyper::{Method, StatusCode};
+use local_node::client;
 use node_api::config::{Config, Encryption, MembershipKind};
 use overlay_daemon::commands;
 

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use cli_common::output::{Failure, Format, Result, is_reader_gone, label, wrapped_line};
-use diagnosis::client;
+use local_node::client;
 use node_api::config::Config;
 use node_api::socket::events::Event;
 use tokio::time::sleep;

@@ -3,9 +3,9 @@
 use std::process::ExitCode;
 
 use cli_common::output::{Format, Result, readiness, wrapped_line};
+use host_facts::Facts;
 use host_setup::Settings;
 use itertools::Itertools;
-use provision::Facts;
 
 use super::setup;
 

@@ -17,11 +17,11 @@ use cli_common::options::{Flows, FlowsTarget};
 use cli_common::output::{
     Failure, Format, Result, exit_code, is_reader_gone, print_error, wrapped_line,
 };
-use diagnosis::client;
 use diagnosis::directory::Directory;
 use flows::{Coverage, End, Filter, Flow, Listing, Pod};
 use itertools::Itertools;
 use jiff::SignedDuration;
+use local_node::client;
 use node_api::config::Config;
 use tokio::time::sleep;
 

@@ -5,10 +5,10 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use cli_common::output::{Failure, Format, Result, print, print_error, table};
-use diagnosis::api::{call, request};
 use diagnosis::directory::Directory;
 use hyper::Method;
 use itertools::Itertools;
+use local_node::api::{call, request};
 use node_api::config::Config;
 use node_api::socket::names::{ListedName, NameOrigin, NameSelection, NameState, PATH};
 

@@ -5,12 +5,12 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use cli_common::output::{Format, Result, table};
-use diagnosis::api::call;
+use host_facts::WantedNetwork;
 use host_setup::Settings;
 use hyper::Method;
 use itertools::Itertools;
+use local_node::api::call;
 use node_api::socket::networks::{ListedNetwork, PATH};
-use provision::WantedNetwork;
 
 use super::setup::require_root;
 

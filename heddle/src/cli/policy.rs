@@ -13,8 +13,8 @@ use std::process::ExitCode;
 
 use cli_common::options::{self, PolicyCommand};
 use cli_common::output::{Failure, Format, Result, wrapped_line};
-use diagnosis::client;
 use itertools::Itertools;
+use local_node::client;
 use node_api::config::{Config, MembershipKind};
 use policy::description::Description;
 use policy::{ChainName, RuleSet, Verdict};

@@ -120,7 +120,7 @@ async fn run(cli: Cli) -> Result {
 fn relay(path: &Path) -> Result {
     let socket = UnixStream::connect(path).map_err(|source| {
         let socket = path.to_owned();
-        Failure::unavailable(diagnosis::client::Error::Connect { socket, source })
+        Failure::unavailable(local_node::client::Error::Connect { socket, source })
     })?;
     let requests = socket.try_clone()?;
     base::spawn_thread("requests", move || {

@@ -7,7 +7,8 @@ use std::process::ExitCode;
 
 use cli_common::output::{Result, print};
 use diagnosis::report::{Responses, report};
-use diagnosis::{client, cluster, services};
+use diagnosis::{cluster, services};
+use local_node::client;
 use node_api::config::Config;
 
 /// The nodes whose state is in the archive.

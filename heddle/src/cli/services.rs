@@ -3,9 +3,10 @@
 use std::process::ExitCode;
 
 use cli_common::output::{Failure, Format, Result, table, wrapped_line};
-use diagnosis::{api, services};
+use diagnosis::services;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
+use local_node::api;
 use node_api::config::Config;
 use node_api::escape;
 use node_api::status::{

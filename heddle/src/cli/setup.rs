@@ -4,8 +4,8 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 use cli_common::output::{Failure, Result, print_verbatim};
+use host_facts::differences::Description;
 use host_setup::{Downgrade, Init, Leave, Settings, Uninstall, Upgrade, differences};
-use provision::differences::Description;
 
 use super::documents;
 use super::join::Join;

@@ -9,7 +9,7 @@ use cli_common::options;
 use cli_common::output::{
     Result, UNLIMITED_COLUMNS, exit_code, is_reader_gone, readiness, wrapped_line,
 };
-use diagnosis::api;
+use local_node::api;
 use node_api::config::{Config, MembershipKind};
 use node_api::status::{EncryptionMode, Status};
 use tokio::time::sleep;

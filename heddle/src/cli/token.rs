@@ -5,8 +5,8 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use cli_common::output::{Failure, Format, Result, print, table};
-use diagnosis::api;
 use hyper::Method;
+use local_node::api;
 use node_api::config::Config;
 use node_api::socket::tokens::ListedToken;
 use overlay_daemon::commands::Token;

@@ -6,8 +6,9 @@ use std::thread;
 
 use cli_common::options;
 use cli_common::output::{Result, exit_code, print_error, wrapped_line};
+use diagnosis::services;
 use diagnosis::trace::{self, Backend, Counters, Hop, Packet, PortResult, Protocol, Trace};
-use diagnosis::{client, services};
+use local_node::client;
 use node_api::config::Config;
 use node_api::status::Status;
 

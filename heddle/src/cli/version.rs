@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use cli_common::output::{Format, Result};
-use diagnosis::client;
+use local_node::client;
 use node_api::config::Config;
 use serde::Serialize;
 

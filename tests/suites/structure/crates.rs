@@ -25,6 +25,12 @@ const INPUT_AND_OUTPUT: [&str; 6] = ["tokio", "hyper", "nix", "socket2", "libc",
 /// the workspace, otherwise a name.
 type Graph = BTreeMap<String, BTreeSet<String>>;
 
+const TOP_COMMANDS: [&str; 3] = [
+    "commands/diagnosis",
+    "commands/host-setup",
+    "commands/provision",
+];
+
 #[test]
 fn crates_follow_the_rule_of_their_folder() {
     let graph = graph();
@@ -49,6 +55,9 @@ fn rules_reject_each_kind_of_violation() {
         ("commands/installer", "overlay-daemon"),
         ("overlay-daemon", "commands/diagnosis"),
         ("overlay-daemon", "commands/host-setup"),
+        ("commands/host-setup", "commands/diagnosis"),
+        ("commands/host-setup", "commands/provision"),
+        ("commands/local-node", "commands/diagnosis"),
     ] {
         assert!(!is_allowed(user, used, true), "{user} uses {used}");
     }
@@ -83,8 +92,10 @@ fn is_allowed(user: &str, used: &str, is_own: bool) -> bool {
         // What enforces does not depend on what observes.
         "logic/domain-rules" if used == "logic/flows" => false,
         "kubectl-plugin" if used == "commands/cli-common" => true,
-        // The diagnosis reads the objects of the daemon through `overlay_daemon::inspect`.
-        "commands/diagnosis" if used == "overlay-daemon" => true,
+        // These crates implement whole commands, so no other command builds on them.
+        _ if user.starts_with("commands/") && TOP_COMMANDS.contains(&used) => false,
+        // They read the objects of the daemon through `overlay_daemon::inspect`.
+        "commands/diagnosis" | "commands/local-node" if used == "overlay-daemon" => true,
         // Host setup calls into the daemon's features through `overlay_daemon::commands`.
         "commands/host-setup" if used == "overlay-daemon" => true,
         // The daemon repairs the rules of running pods with the code that has written them.

@@ -5,13 +5,13 @@
 use std::path::Path;
 
 use cni::files;
+use local_node::firewall::firewalld::{REJECTING, TRUSTED_ZONE, ZONE_FILES};
+use local_node::firewall::{Opening, UFW_COMMENT, UFW_RULES, openings};
 use node_api::config::Config;
 use node_api::tunnels::EncryptionMode;
 
 use super::context::Context;
 use super::problem::NodeProblem;
-use crate::firewall::firewalld::{REJECTING, TRUSTED_ZONE, ZONE_FILES};
-use crate::firewall::{Opening, UFW_COMMENT, UFW_RULES, openings};
 
 const REMEDY: &str = "heddle init";
 

@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use cni::networks::DEFAULT;
 use cni::runtime::{Conflist, Runtime, RuntimeConf};
 use itertools::Itertools;
+use local_node::client;
 use netlink::Handle;
 use netlink::netns::Netns;
 use node_api::config::Config;
@@ -15,7 +16,6 @@ use node_host::runtime;
 use serde::de::DeserializeOwned;
 
 use super::context::wait_for;
-use crate::client;
 use crate::inventory::Inventory;
 
 /// A local container that uses the cluster's DNS names.

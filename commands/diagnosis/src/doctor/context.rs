@@ -3,6 +3,8 @@
 use std::time::Duration;
 use std::{fs, io, thread};
 
+use local_node::client;
+use local_node::firewall::Blockade;
 use netlink::sysctl::Tree;
 use netlink::{Handle, nft};
 use node_api::config::{Config, MembershipKind};
@@ -11,8 +13,7 @@ use node_api::status::Status;
 use node_host::pod_network::PodNetwork;
 use overlay_daemon::inspect;
 
-use crate::firewall::Blockade;
-use crate::{client, pods, services};
+use crate::services;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -79,9 +80,9 @@ impl<'a> Context<'a> {
         self.config.membership == MembershipKind::Kubernetes
     }
 
-    /// See [`pods::workload`].
+    /// See [`local_node::workload`].
     pub fn workload(&self) -> &'static str {
-        pods::workload(self.config)
+        local_node::workload(self.config)
     }
 
     /// Whether the daemon leaves this Kubernetes node to another pod network. In that case it sets

@@ -4,12 +4,12 @@
 //! warnings for one topic, and [`features`] takes the rest. If the daemon doesn't answer, only
 //! [`check`] reports it, and the others return `None`.
 
+use local_node::client;
 use node_api::config::MembershipKind;
 use node_api::status::{About, PeerState, Status, Warning};
 
 use super::context::Context;
 use super::problem::NodeProblem;
-use crate::client;
 use crate::cluster::TooOld;
 
 const SUBJECT: &str = "heddle daemon";

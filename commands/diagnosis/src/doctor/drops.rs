@@ -5,6 +5,7 @@
 //! kind of kernel drop or a guard's name.
 
 use itertools::Itertools;
+use local_node::workload;
 use node_api::Guard;
 use node_api::config::Config;
 use node_api::names::DEVICE;
@@ -13,7 +14,6 @@ use node_api::tunnels::EncryptionMode;
 
 use super::context::Context;
 use super::problem::NodeProblem;
-use crate::pods::workload;
 
 const CONNTRACK_MAX: &str = "net.netfilter.nf_conntrack_max";
 /// The usage at which the connection tracking table is reported as almost full.

@@ -9,10 +9,10 @@ use cni::runtime::{CACHE_DIR, cached_calls};
 use cni::{Call, identity};
 use foreign_rules::{FilterHook, FirstPacket, TCP};
 use itertools::Itertools;
+use local_node::packet_filter::{ForeignChain, interface_to, refusing_chains};
 
 use super::context::Context;
 use super::problem::NodeProblem;
-use crate::packet_filter::{ForeignChain, interface_to, refusing_chains};
 
 /// `None` if the runtime's cache has no pods.
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {

@@ -1,12 +1,12 @@
 //! Finds other programs' firewall rules on this host that drop cluster traffic.
 
+use local_node::firewall::{Blockade, blockades};
+use local_node::workload;
 use node_api::config::Config;
 use node_api::status::PeerState;
 
 use super::context::Context;
 use super::problem::NodeProblem;
-use crate::firewall::{Blockade, blockades};
-use crate::pods::workload;
 
 /// Reports the blockades, and stores them in the context for the `paths` check.
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {

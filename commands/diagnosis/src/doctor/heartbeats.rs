@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 
 use base::IpFamily;
 use foreign_rules::{ChainRefusal, FilterHook, FirstPacket, UDP};
+use local_node::packet_filter::{interface_to, refusing_chains};
 use node_api::config::Announce;
 use node_api::ports::{HEARTBEAT, heartbeat_group};
 
 use super::context::Context;
 use super::problem::NodeProblem;
-use crate::packet_filter::{interface_to, refusing_chains};
 
 const PORT: u16 = HEARTBEAT.fixed_number();
 

@@ -3,7 +3,7 @@
 use netlink::nft::{Family, IpFamily, Table};
 
 use super::context::Context;
-use crate::packet_filter::LegacyProxyTables;
+use crate::legacy_proxy::LegacyProxyTables;
 
 /// The chain that holds the rules for all Services in `iptables` mode. It also exists in `ipvs`
 /// mode.

@@ -11,9 +11,8 @@ use cni::networks::DEFAULT;
 use hickory_proto::op::{Message, Query};
 use hickory_proto::rr::{Name, RecordType};
 use ipnetwork::IpNetwork;
-use netlink::features::forbids_rewriting;
+use local_node::kernel::dns_option_advice;
 use node_api::config::Config;
-use node_api::gateway;
 use node_api::socket::names::{ListedName, NameState, PATH};
 use node_api::socket::networks::{self, ListedNetwork};
 use node_host::resolver_files::{DNS_PORT, configured_servers};
@@ -62,21 +61,6 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     problems.truncate(LISTED);
     problems.extend(examine_host(config, best_record));
     Some(problems)
-}
-
-/// Recommends a `--dns` option for Docker's containers if the driver cannot redirect DNS queries in
-/// the calling thread's network namespace. `pod_cidrs` are this node's pod CIDRs, if known.
-pub fn dns_option_advice(pod_cidrs: &[IpNetwork]) -> Option<String> {
-    if !forbids_rewriting() {
-        return None;
-    }
-    let option = match pod_cidrs.iter().min_by_key(|cidr| cidr.is_ipv6()) {
-        Some(cidr) => format!("`--dns {0}` (Compose: `dns: {0}`)", gateway(*cidr)),
-        None => "the `--dns` option that `heddle doctor` prints".to_owned(),
-    };
-    Some(format!(
-        "start Docker's containers with {option}: in unprivileged LXC and with userns-remap, this kernel does not let Heddle redirect their DNS queries"
-    ))
 }
 
 fn in_parallel(

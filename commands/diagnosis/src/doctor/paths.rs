@@ -10,6 +10,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use base::IpFamily;
+use local_node::firewall::Blockade;
 use node_api::channel::Kind;
 use node_api::channel::probe::payload;
 use node_api::config::{Config, MembershipKind, PublicAddress};
@@ -19,7 +20,6 @@ use super::context::Context;
 use super::encryption;
 use super::problem::NodeProblem;
 use crate::addresses::connect_udp;
-use crate::firewall::Blockade;
 
 /// IPv6 needs 1280 bytes, and the tunnel headers take up to 80.
 const RAISE_MTU: &str = "raise the MTU of that link to 1360 or more, or let it pass fragments";

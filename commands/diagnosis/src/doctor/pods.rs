@@ -11,13 +11,14 @@ use std::net::IpAddr;
 
 use base::IpFamily;
 use cni::identity;
+use local_node::workload;
 use netlink::netns::Netns;
 use netlink::{Handle, Link, Route, RouteFilter};
 use node_api::config::Config;
 
 use super::context::Context;
 use super::problem::NodeProblem;
-use crate::pods::{recreate_remedy, workload};
+use crate::pods::recreate_remedy;
 
 /// Reports pods whose interface is down or lacks an address or a default route, and pods that share
 /// an address.

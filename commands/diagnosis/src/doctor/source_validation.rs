@@ -119,7 +119,7 @@ fn claim_rows(context: &Context) -> Vec<NodeProblem> {
 /// What etcd can enforce, judging by the credentials that this node presents.
 fn etcd_row(config: &Config) -> NodeProblem {
     const SUBJECT: &str = "changes in etcd";
-    let workload = pods::workload(config);
+    let workload = local_node::workload(config);
     let is_plain = |url: &&String| !url.to_ascii_lowercase().starts_with("https:");
     if let Some(url) = config.etcd_endpoints.iter().find(is_plain) {
         let effect = if config.etcd_user.is_some() {

@@ -4,6 +4,7 @@
 
 use std::net::IpAddr;
 
+use local_node::client;
 use netlink::nft;
 use node_api::config::Config;
 use node_api::gateway;
@@ -14,7 +15,6 @@ use node_host::tables::NETWORKS_TABLE;
 use policy::isolation::{INTERNAL_NETWORK, NO_COMMON_NETWORK, PORT_NOT_ALLOWED};
 
 use super::result::{Hop, HopKind, Packet, Trace};
-use crate::client;
 
 /// Ends the trace of a container's packet where it reaches the node, if the rules refuse it or
 /// cannot be evaluated.

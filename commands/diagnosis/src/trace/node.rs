@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::net::IpAddr;
 
 use foreign_rules::{FilterHook, FirstPacket};
+use local_node::packet_filter;
 use netlink::route::MAIN_TABLE;
 use netlink::{Link, ResolvedRoute, Route, RouteFilter, nft};
 use node_api::names::{NODE_MARK, NODE_TABLE, PROTOCOL, TUNNELS};
@@ -16,7 +17,6 @@ use super::result::{Hop, HopProblem};
 use super::tracer::{REPAIRED_BY_DAEMON, Step, Tracer, route_target};
 use super::underlay::Egress;
 use crate::doctor::Sysctl;
-use crate::packet_filter;
 
 /// Where the node's route leads.
 pub enum NextStep {

@@ -7,6 +7,7 @@
 use std::net::SocketAddr;
 
 use flows::{Answer, Question, Reason};
+use local_node::client;
 use netlink::nft;
 use node_api::config::Config;
 use node_host::tables::POLICY_TABLE;
@@ -14,7 +15,6 @@ use serde_json::json;
 
 use super::result::{Hop, HopKind, Packet, Trace};
 use super::service::Sender;
-use crate::client;
 
 /// Adds hops for the deciding policies, provided that the packet would otherwise arrive. The trace
 /// is cut off where a policy refuses the packet or cannot be evaluated.

@@ -28,7 +28,7 @@ pub(super) use self::port::{ProxiedService, Sender};
 use self::rules::{CHAIN, ProxyMatch, ProxyPort, ProxyRules};
 use super::result::{Hop, ProxyMode, Service};
 use super::tracer::{Step, Tracer};
-use crate::packet_filter::LegacyProxyTables;
+use crate::legacy_proxy::LegacyProxyTables;
 
 /// Lists the Service ports at `address`, which may be a cluster IP, an external address or, for
 /// node ports, one of `node_addresses`.

@@ -40,9 +40,9 @@ pub struct Tracer<'a> {
 }
 
 impl Tracer<'_> {
-    /// See [`crate::pods::workload`].
+    /// See [`local_node::workload`].
     pub fn workload(&self) -> &'static str {
-        crate::pods::workload(self.config)
+        local_node::workload(self.config)
     }
 
     pub fn link(&self, index: u32) -> Option<&Link> {

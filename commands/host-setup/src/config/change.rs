@@ -7,16 +7,16 @@ use std::process::ExitCode;
 
 use clap::Args;
 use cli_common::output::{Failure, Result, print, print_error};
-use diagnosis::{api, client};
+use host_facts::Setting;
+use host_facts::differences::ChangedSetting;
 use itertools::Itertools;
+use local_node::{api, client};
 use node_api::config::{Config, ConfigText, EncryptionLevel, SettingKey};
 use node_api::host::identity::StoredIdentity;
 use node_api::ports;
 use node_api::status::About;
 use node_host::host_addresses;
 use overlay_daemon::commands::check_change_offline;
-use provision::Setting;
-use provision::differences::ChangedSetting;
 use toml::Table;
 
 use super::check::check_files;

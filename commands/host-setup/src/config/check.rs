@@ -4,8 +4,8 @@
 use std::path::Path;
 
 use cli_common::output::{Failure, Result};
-use diagnosis::client;
 use hyper::Method;
+use local_node::client;
 use node_api::Problem;
 use node_api::config::Config;
 use node_api::socket::reload::{CHECK_RELOAD, ReloadVerdict};

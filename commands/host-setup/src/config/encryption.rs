@@ -2,7 +2,7 @@
 //! `"preferred"`, and changes that need WireGuard.
 
 use cli_common::output::{Failure, Result};
-use diagnosis::api;
+use local_node::api;
 use node_api::config::{Config, EncryptionLevel, SettingKey};
 
 use crate::tunnels::{self, ENCRYPTION};

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use cli_common::output::{Failure, Result, print_error};
-use diagnosis::client;
 use hyper::StatusCode;
+use local_node::client;
 use nix::sys::signal::{Signal, kill};
 use node_api::config::{Config, ConfigText};
 use node_api::socket::reload::{CHECK_PROPOSAL, ProposalVerdict};

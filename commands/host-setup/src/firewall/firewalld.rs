@@ -10,13 +10,13 @@ use std::fs;
 use base::Protocol;
 use cli_common::output::{Failure, Result, print_error};
 use dbus::{Arguments, Bus, Method, Reply};
-use diagnosis::firewall::Opening;
-use diagnosis::firewall::firewalld::{
+use ipnetwork::IpNetwork;
+use itertools::Itertools;
+use local_node::firewall::Opening;
+use local_node::firewall::firewalld::{
     TRUSTED_ZONE, ZONE_FILES, has_own_rule, is_unrestricted_port_rule, port_rule, port_rule_to,
     trusted_rules,
 };
-use ipnetwork::IpNetwork;
-use itertools::Itertools;
 use netlink::Handle;
 use node_api::config::Config;
 use node_api::tunnels::EncryptionMode;

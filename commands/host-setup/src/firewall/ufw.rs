@@ -6,7 +6,7 @@ use std::process::Command;
 
 use base::IpFamily;
 use cli_common::output::{Failure, Result, print, print_error};
-use diagnosis::firewall::{Opening, UFW_COMMENT, UFW_RULES};
+use local_node::firewall::{Opening, UFW_COMMENT, UFW_RULES};
 
 use super::Report;
 use crate::process::output_of;

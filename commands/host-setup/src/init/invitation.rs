@@ -5,8 +5,8 @@ use std::env;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
-use diagnosis::firewall::{Opening, openings};
 use itertools::Itertools;
+use local_node::firewall::{Opening, openings};
 use node_api::config::{Config, Encryption, PublicAddress};
 use node_api::tunnels::EncryptionMode;
 

@@ -1,7 +1,7 @@
 //! `heddle join` on a host that is not in a cluster, or whose previous `join` did not finish.
 
 use cli_common::output::{Failure, Result, print, print_error};
-use diagnosis::doctor::check_kernel_usable;
+use local_node::kernel::check_kernel_usable;
 use node_api::Problem;
 use node_api::config::{Config, ConfigText, PublicAddress};
 use node_api::tunnels::EncryptionMode;

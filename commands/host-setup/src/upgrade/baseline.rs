@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use cli_common::output::{Failure, Result};
 use cni::files::{self, Durability, Limit};
-use diagnosis::api;
 use itertools::Itertools;
+use local_node::api;
 use node_api::config::Config;
 use node_api::state_files::UPGRADE;
 use node_api::status::Status;

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant, SystemTime};
 
 use cli_common::output::{Failure, Result, print, print_error};
-use diagnosis::api;
+use local_node::api;
 use node_api::config::Config;
 use tokio::time::sleep;
 

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cli_common::output::{Failure, Result};
-use diagnosis::doctor::settled_status;
-use diagnosis::{api, client};
+use local_node::first_results::settled_status;
+use local_node::{api, client};
 use nix::unistd::Pid;
 use node_api::config::Config;
 use node_api::release::is_too_old;

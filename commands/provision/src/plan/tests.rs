@@ -1,6 +1,7 @@
+use host_facts::differences::{ChangedSetting, Differences};
+use host_facts::facts::{Daemon, Installed};
+
 use super::*;
-use crate::differences::{ChangedSetting, Differences};
-use crate::facts::{Daemon, Installed};
 
 /// Builds a test host. It starts as a fresh host, and each word in `traits` modifies it in turn.
 fn host(number: usize, traits: &str) -> SurveyedHost {

@@ -12,9 +12,10 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use cli_common::output::{Failure, Result, exit_code, print, print_error};
 use diagnosis::directory::Directory;
+use diagnosis::services;
 use diagnosis::trace::service::{self, Client, ClientPort};
-use diagnosis::{api, services};
 use itertools::Itertools;
+use local_node::api;
 use node_api::config::Config;
 use node_api::escape;
 use node_api::names::DNS_CACHE_INTERFACE;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use cli_common::output::{Failure, Result};
 use cli_common::period::Period;
-use diagnosis::client;
 use flows::{ClusterFacts, Filter, Listing, Objects, Pod};
+use local_node::client;
 use node_api::config::Config;
 use serde::de::DeserializeOwned;
 

@@ -5,12 +5,12 @@ use std::net::IpAddr;
 use installer::kernel::feature_remedy;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
+use local_node::firewall::Blockade;
 use netlink::features::WIREGUARD;
 use node_api::config::{Config, Encryption, MembershipKind, PublicAddress};
 use node_api::status::{Peer, PeerState, PendingEncryption, Status};
 
 use crate::doctor::problem::NodeProblem;
-use crate::firewall::Blockade;
 
 /// The maximum number of peers that one problem lists by name or address.
 const MAX_LISTED: usize = 5;

@@ -5,12 +5,12 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 use foreign_rules::{FilterHook, FirstPacket, TCP};
+use local_node::packet_filter::{self, Filter, ForeignChain, Program};
 use netlink::netns::Netns;
 use netlink::{Handle, nft};
 use procfs::net::{TcpNetEntries, TcpNetEntry, TcpState};
 use procfs::{FromReadSI, current_system_info};
 
-use crate::packet_filter::{self, Filter, ForeignChain, Program};
 use crate::trace::lookup::{TraceEnd, run_in};
 use crate::trace::result::{Hop, LinkNetns, Trace};
 

@@ -1,5 +1,5 @@
 //! Waits for a daemon that has just started to find out which peers it reaches, so that `heddle
-//! doctor` can gate a rolling upgrade.
+//! doctor` and `upgrade` can gate a rolling upgrade.
 
 use std::path::Path;
 use std::time::Duration;

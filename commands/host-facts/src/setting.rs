@@ -8,8 +8,6 @@ use cli_common::output::{Failure, Result};
 use ipnetwork::IpNetwork;
 use node_api::config::SettingKey;
 
-pub(crate) const TRUSTED_NETWORKS: &str = "trusted_networks";
-
 /// A `KEY=VALUE` argument. The value has the same syntax as in `heddle config set`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Setting {
@@ -25,7 +23,7 @@ impl Setting {
     /// Fails if the key is unknown, or must not be set on all hosts at once. The value is checked
     /// later, on the hosts. This check is not part of parsing, because clap's error message would
     /// quote the argument, which may contain a secret.
-    pub(crate) fn check(&self) -> Result<()> {
+    pub fn check(&self) -> Result<()> {
         let key = &self.key;
         let known = key.check_known(Path::new("--set"));
         known.map_err(Failure::usage)?;
@@ -51,7 +49,7 @@ impl Setting {
 
     /// Parses the value as a list of CIDRs, either comma-separated or as a TOML array. Returns
     /// `None` if the list is empty or an item is not a CIDR.
-    pub(crate) fn networks(&self) -> Option<Vec<IpNetwork>> {
+    pub fn networks(&self) -> Option<Vec<IpNetwork>> {
         let list = self.value.replace(['[', ']', '"', '\''], "");
         let items = list.split(',').map(str::trim).filter(|it| !it.is_empty());
         let networks: Option<Vec<_>> = items.map(|it| it.parse().ok()).collect();

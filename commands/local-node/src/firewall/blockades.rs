@@ -17,8 +17,7 @@ use node_api::tunnels::EncryptionMode;
 use overlay_daemon::inspect::{self, Uplink};
 
 use super::{Opening, expected_openings, firewalld, vpn};
-use crate::addresses::first_pod;
-use crate::packet_filter::{self, Filter, ForeignChain, Program};
+use crate::packet_filter::{self, Filter, ForeignChain, Program, first_pod};
 
 /// A firewall chain on this host that refuses cluster traffic.
 #[derive(Clone, Debug)]

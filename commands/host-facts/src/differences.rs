@@ -46,7 +46,7 @@ pub struct ChangedSetting {
 
 impl Description {
     /// Formats the options as arguments for `heddle differences`.
-    pub(crate) fn arguments(&self) -> Vec<String> {
+    pub fn arguments(&self) -> Vec<String> {
         let settings = self.settings.iter().map(|it| format!("--set={it}"));
         let networks = self.networks.iter().map(|it| format!("--network={it}"));
         settings
@@ -55,13 +55,13 @@ impl Description {
             .collect()
     }
 
-    pub(crate) fn firewall_option(&self) -> Option<String> {
+    pub fn firewall_option(&self) -> Option<String> {
         self.no_firewall.then(|| "--no-firewall".to_owned())
     }
 }
 
 impl Differences {
-    pub(crate) fn all_repairs(&self) -> Vec<String> {
+    pub fn all_repairs(&self) -> Vec<String> {
         let firewall = self.closed_firewall.iter();
         let openings = firewall.map(|name| format!("open Heddle's ports in {name}"));
         self.repairs.iter().cloned().chain(openings).collect()

@@ -15,7 +15,7 @@ pub const ZONE_FILES: &str = "/etc/firewalld/zones";
 /// These priorities identify our rich rules. They are positive, so the administrator's rules come
 /// first.
 const ACCEPTING: &str = r#"priority="176""#;
-pub(crate) const REJECTING: &str = r#"priority="177""#;
+pub const REJECTING: &str = r#"priority="177""#;
 /// A policy is the only way to let a network into a zone without opening the host's ports to it.
 const POLICY: &str = "heddle";
 

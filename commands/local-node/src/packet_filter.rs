@@ -10,14 +10,13 @@ use std::fmt;
 use std::net::IpAddr;
 
 use foreign_rules::{ChainRefusal, FilterHook, FirstPacket, LegacyTable, TCP};
+use ipnetwork::IpNetwork;
 use netlink::Handle;
 use netlink::nft::{self, Family, IpFamily};
 use node_api::config::Config;
 use node_api::names::{DEVICE, DOCKER_CHAIN};
 use node_api::status::Status;
 use node_host::tables::TABLE;
-
-use crate::addresses::first_pod;
 
 /// The number of peers whose routes are looked up to find the interfaces that lead to pods.
 const MAX_SAMPLED_PEERS: usize = 16;
@@ -40,6 +39,7 @@ pub struct ForeignChain {
 }
 
 /// The tool that an administrator uses to change a chain.
+#[derive(Debug)]
 pub enum Filter {
     Ufw,
     Firewalld,
@@ -47,6 +47,7 @@ pub enum Filter {
 }
 
 /// The program that lists a chain.
+#[derive(Debug)]
 pub enum Program {
     /// An iptables variant, including the table option if needed, such as `ip6tables-legacy` or
     /// `iptables -t raw`.
@@ -197,31 +198,6 @@ impl fmt::Display for ForeignChain {
     }
 }
 
-/// The iptables-legacy tables that hold kube-proxy's chains.
-pub struct LegacyProxyTables {
-    pub nat: LegacyTable,
-    pub filter: Option<LegacyTable>,
-}
-
-impl LegacyProxyTables {
-    /// Reads the tables for an address family. Returns `None` if there is no `nat` table.
-    pub fn read(family: IpFamily) -> netlink::Result<Option<Self>> {
-        let Some(nat) = LegacyTable::read(family, "nat")? else {
-            return Ok(None);
-        };
-        let filter = LegacyTable::read(family, "filter")?;
-        Ok(Some(Self { nat, filter }))
-    }
-
-    /// The number of rules in the chains with this name; `None` if neither table has such a chain.
-    pub fn chain_length(&self, chain: &str) -> Option<usize> {
-        let tables = std::iter::once(&self.nat).chain(&self.filter);
-        tables
-            .filter_map(|table| table.chain_length(chain))
-            .reduce(|sum, length| sum + length)
-    }
-}
-
 /// Builds sample TCP packets from remote pods to a local pod, one per local pod CIDR and input
 /// interface. If the pod CIDRs are unknown, the cluster CIDRs are used instead.
 pub fn packets_from_peers(
@@ -269,6 +245,12 @@ pub fn packets_from_peers(
         }
     }
     packets
+}
+
+/// The first address in `cidr` that a pod can get, which follows the network address and the
+/// gateway. Falls back to the CIDR's own address if the range is too small.
+pub(crate) fn first_pod(cidr: IpNetwork) -> IpAddr {
+    cidr.iter().nth(2).unwrap_or(cidr.ip())
 }
 
 /// The name of the interface that the route to `address` uses. Returns `None` if there is no route

@@ -160,31 +160,31 @@ pub struct Daemon {
 }
 
 impl Facts {
-    pub(crate) fn standing(&self) -> Option<MembershipState> {
+    pub fn standing(&self) -> Option<MembershipState> {
         self.cluster.as_ref()?.standing
     }
 
     /// Whether the host could start WireGuard, should it need to.
-    pub(crate) fn can_encrypt(&self) -> bool {
+    pub fn can_encrypt(&self) -> bool {
         let has_obstacle = |cluster: &Cluster| cluster.tunnel_obstacle.is_some();
         self.wireguard && !self.cluster.iter().any(has_obstacle)
     }
 
     /// Whether WireGuard is in use for all pairs that need encryption. A daemon that is not ready,
     /// such as during a reload, reports an incomplete status, so the result is then false.
-    pub(crate) fn has_switched(&self) -> bool {
+    pub fn has_switched(&self) -> bool {
         let daemon = self.daemon.as_ref();
         daemon.is_some_and(|daemon| daemon.ready && daemon.pending_encryption.is_empty())
     }
 
     /// The installed binaries, if they come from a .deb or .rpm package.
-    pub(crate) fn package(&self) -> Option<&Installed> {
+    pub fn package(&self) -> Option<&Installed> {
         self.installed.as_ref().filter(|files| files.packaged)
     }
 }
 
 impl Cluster {
-    pub(crate) fn shares_key_with(&self, other: &Cluster) -> bool {
+    pub fn shares_key_with(&self, other: &Cluster) -> bool {
         let mut keys = self.key_fingerprints.iter();
         keys.any(|key| other.key_fingerprints.contains(key))
     }
