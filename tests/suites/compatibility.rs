@@ -16,6 +16,7 @@ pub mod relay_paths;
 mod release;
 mod source_check;
 mod state;
+mod stored_paths;
 mod testbed;
 pub mod upgrade;
 mod usage;
@@ -62,6 +63,8 @@ pub fn cases() -> Vec<Case> {
         feature_state::former_bgp_peers_are_contacted,
         feature_state::api_servers_are_contacted,
         feature_state::discovered_cluster_cidrs_are_loaded,
+        stored_paths::paths_and_pending_encryption_are_loaded,
+        stored_paths::node_that_ran_wireguard_starts_it_again: [Need::Link("wireguard")],
         journals::cluster_policies_nodes_and_domain_resolvers_are_loaded,
         journals::service_cidrs_are_loaded,
         journals::egress_services_are_loaded,
@@ -86,6 +89,7 @@ pub fn cases() -> Vec<Case> {
             record::unfinished_upgrade,
             record::wireguard_files: [Need::Link("wireguard")],
             relay_paths::record: nat::NEEDS.into_iter().chain([Need::Link("wireguard")]),
+            stored_paths::record: [Need::Program("nft")],
             docker_networks::record: docker::NEEDS,
         ]);
     }

@@ -3,7 +3,7 @@ use std::env;
 use std::fs;
 use std::process::Command;
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use lab::inspect::sh;
 use lab::kubernetes::ControlPlane;
 use lab::overlay::Member;
@@ -15,6 +15,7 @@ use super::interface::offers::{self, Lines};
 use super::release::{BOOT_ID, Release, output_file};
 use super::testbed::{
     KUBECONFIG, SETUPS, TIMEOUT, Testbed, WITH_FLOW_HISTORY, json_of, knowledge, read_text,
+    wait_for_file,
 };
 use super::usage::{BGP_ADDRESS, DOMAIN, LAYER2_ADDRESS, RESOLVER};
 use lab::releases::Programs;
@@ -45,7 +46,7 @@ pub fn interface_and_state() -> Result {
     Ok(())
 }
 
-/// Records the WireGuard private key.
+/// Records the WireGuard private key, and the marker of a node that runs WireGuard.
 pub fn wireguard_files() -> Result {
     let (programs, release) = programs_and_release()?;
     let fabric = Fabric::new()?;
@@ -55,7 +56,7 @@ pub fn wireguard_files() -> Result {
     programs.install(&member)?;
     member.start()?;
     record_state_file(&release, &member, "wireguard.key")?;
-    Ok(())
+    record_state_file(&release, &member, "wireguard-in-use")
 }
 
 /// Records `upgrade.json`. In this test the daemon runs outside its systemd unit, so
@@ -140,10 +141,7 @@ fn record_node(release: &Release, setup: &str, mut testbed: Testbed) -> Result {
         _ => vec![("etcd-nodes.json", peer_cidr)],
     };
     for (file, content) in complete_files {
-        wait::until(TIMEOUT, file, || {
-            ensure!(read_text(member, &format!("/var/lib/heddle/{file}"))?.contains(content));
-            Ok(())
-        })?;
+        wait_for_file(member, file, content)?;
     }
     write("knowledge.json", format!("{known:#}\n"))?;
     write("addresses.json", format!("{}\n", json!(pod.addresses)))?;

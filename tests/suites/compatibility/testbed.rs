@@ -4,11 +4,12 @@ use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
+use anyhow::ensure;
 use lab::etcd::Store;
 use lab::inspect::sh;
 use lab::kubernetes::{FakeApiServer, FakeObjects, node};
 use lab::overlay::{GOSSIP_KEY, Member, Placed};
-use lab::{Fabric, Result};
+use lab::{Fabric, Result, wait};
 use netlink::Mac;
 use node_api::names::vtep_mac;
 use node_api::state_files::OBSOLETE;
@@ -254,4 +255,13 @@ pub fn knowledge(status: &Value) -> Value {
 
 pub fn read_text(member: &Member, file: &str) -> Result<String> {
     Ok(member.node.run(|| fs::read_to_string(file))?)
+}
+
+/// Waits until a file in the state directory contains `text`.
+pub fn wait_for_file(member: &Member, name: &str, text: &str) -> Result {
+    wait::until(TIMEOUT, name, || {
+        let content = read_text(member, &format!("/var/lib/heddle/{name}"))?;
+        ensure!(content.contains(text), "{content}");
+        Ok(())
+    })
 }

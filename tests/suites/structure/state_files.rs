@@ -6,12 +6,7 @@ use node_api::state_files;
 use crate::{expect_none, tree};
 
 /// The state files that no release writes yet. Empty this list after recording a release.
-const UNRELEASED: &[&str] = &[
-    "fallbacks.json",
-    "filtered-paths.json",
-    "untrusted-peers.json",
-    "wireguard-in-use",
-];
+const UNRELEASED: &[&str] = &[];
 
 /// The suite `compatibility` opens the recordings.
 #[test]
