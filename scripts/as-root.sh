@@ -8,6 +8,6 @@ export RUST_LIB_BACKTRACE=1
 if [ "$(id -u)" = 0 ]; then exec "$@"; fi
 
 # sudo-rs ignores -E, and each sudo replaces the PATH.
-kept='HEDDLE.*|CNI_.*|RUST.*|PROPTEST_.*|CARGO_(HOME|INCREMENTAL)|SUITES|KERNEL|BENCH.*|API_(NODES|PODS)|SERVICES|KEEP|PEER|PIE|.*_(proxy|PROXY)'
+kept='HEDDLE.*|CNI_.*|RUST.*|PROPTEST_.*|INSTA_.*|CARGO_(HOME|INCREMENTAL)|SUITES|KERNEL|BENCH.*|API_(NODES|PODS)|SERVICES|KEEP|PEER|PIE|.*_(proxy|PROXY)'
 names=$(awk 'BEGIN { for (name in ENVIRON) print name }' | grep -Ex "$kept" | paste -sd,)
 exec sudo --preserve-env="$names" env PATH="$PATH" "$@"

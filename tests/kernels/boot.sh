@@ -1,11 +1,14 @@
 #!/bin/sh
 # Runs a program in a virtual machine, as cargo's runner: with the kernel in $HEDDLE_KERNEL, which run.sh prepares, and with the
-# files, environment and current directory of this machine. The program can only change the files in $HEDDLE_KERNEL, and with
-# HEDDLE_RECORD add files to the recordings of releases.
+# files, environment and current directory of this machine. The program can only change the files in $HEDDLE_KERNEL, with
+# HEDDLE_RECORD add files to the recordings of releases, and with INSTA_UPDATE=always update the snapshots of the rules.
 set -eu
 kernel=$HEDDLE_KERNEL
 memory=${HEDDLE_MEMORY:-2G}
-releases=$(realpath "$(dirname "$0")/../fixtures/releases")
+tests=$(realpath "$(dirname "$0")/..")
+recordings=
+if [ -n "${HEDDLE_RECORD:-}" ]; then recordings=$tests/fixtures/releases; fi
+if [ "${INSTA_UPDATE:-}" = always ]; then recordings=$tests/suites/rulesets; fi
 rm -f "$kernel/status" "$kernel/socket"
 
 # Quotes its arguments for a shell.
@@ -14,9 +17,9 @@ quote() {
 }
 {
     export -p
-    if [ -n "${HEDDLE_RECORD:-}" ]; then
+    if [ -n "$recordings" ]; then
         mkdir -p "$kernel/recorded"
-        echo "mount --bind$(quote "$kernel/recorded" "$releases") || exit"
+        echo "mount --bind$(quote "$kernel/recorded" "$recordings") || exit"
     fi
     echo "cd$(quote "$PWD")"
     echo "exec$(quote "$@")"
@@ -66,5 +69,5 @@ if ! [ -s "$kernel/status" ]; then
     echo "the virtual machine ended before the program" >&2
     exit 1
 fi
-if [ -n "${HEDDLE_RECORD:-}" ]; then cp -R "$kernel/recorded/." "$releases"; fi
+if [ -n "$recordings" ]; then cp -R "$kernel/recorded/." "$recordings"; fi
 exit "$(cat "$kernel/status")"

@@ -37,6 +37,10 @@ pub enum Need {
     Flannel,
     /// A program on the `PATH`, by name.
     Program(&'static str),
+    /// This version of the program `nft`.
+    NftVersion(&'static str),
+    /// Root of the machine, unlike that of an unprivileged container.
+    InitialUserNamespace,
     /// An environment variable, for what the lab cannot build itself.
     Variable(&'static str),
     /// A reference plugin, by type.
@@ -129,6 +133,18 @@ impl Need {
                 Some(_) => None,
                 None => Some(format!("{name} is not installed")),
             },
+            Need::NftVersion(version) => Need::Program("nft").check().or_else(|| {
+                let run = |space: Space| space.command("nft").arg("--version").ok();
+                let found = Space::bare("probe").and_then(run).unwrap_or_default();
+                let is_other = !found.starts_with(&format!("nftables v{version} "));
+                is_other.then(|| format!("requires nftables {version}, not {}", found.trim()))
+            }),
+            Need::InitialUserNamespace => {
+                // The file is missing if the kernel has no user namespaces.
+                let map = fs::read_to_string("/proc/self/uid_map").ok()?;
+                let is_initial = map.split_whitespace().eq(["0", "0", "4294967295"]);
+                (!is_initial).then(|| "cannot run in a user namespace".into())
+            }
             Need::Variable(name) => env::var_os(name)
                 .is_none()
                 .then(|| format!("{name} is not set")),

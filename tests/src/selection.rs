@@ -7,6 +7,8 @@ use crate::{Case, Result, find};
 
 /// The patterns of the slow cases, in parts.
 const SLOW: &str = "tests/slow.txt";
+/// The part of [`SLOW`] with the exceptions, which are not slow.
+const QUICK: &str = "quick";
 /// Selects the cases of one part of [`SLOW`].
 const PART: &str = "HEDDLE_PART";
 /// Selects the cases that match one of these patterns, which are separated by spaces.
@@ -53,7 +55,8 @@ impl SlowList {
 
     /// `None` for a quick case.
     pub(crate) fn part_of(&self, case: &str) -> Option<&str> {
-        self.entry_of(case).map(|entry| entry.part.as_str())
+        let part = self.entry_of(case)?.part.as_str();
+        (part != QUICK).then_some(part)
     }
 
     /// The longest pattern that matches decides, so each case is in one part at most.
@@ -152,6 +155,14 @@ mod tests {
         assert_eq!(slow.part_of("chaos::clock::jumps"), Some("long"));
         assert_eq!(slow.part_of("etcd::scale::nodes"), Some("long"));
         assert_eq!(slow.part_of("bridge::scale"), None);
+        Ok(())
+    }
+
+    #[test]
+    fn a_case_of_a_slow_suite_can_be_quick() -> Result {
+        let slow = SlowList::parse("[quick]\ntrace::hops\n[lab]\ntrace")?;
+        assert_eq!(slow.part_of("trace::hops"), None);
+        assert_eq!(slow.part_of("trace::scale"), Some("lab"));
         Ok(())
     }
 

@@ -1,5 +1,5 @@
 //! Docker's containers on the overlay, with the real dockerd. A case has many steps, because
-//! dockerd is slow to start.
+//! dockerd is slow to start. Only the quick case in `stand_in` needs no Docker.
 
 mod addresses;
 mod crowd;
@@ -12,6 +12,7 @@ pub mod networks;
 mod ports;
 mod preference;
 pub mod site;
+pub mod stand_in;
 mod volumes;
 
 use lab::docker::{self, Release};
@@ -23,7 +24,7 @@ pub fn cases() -> Vec<Case> {
     let programs = [Need::Program("dig"), Need::Program("curl")];
     let needs = [&overlay::NEEDS[..], &docker::NEEDS, &programs].concat();
     let both = || resolved::NEEDS.into_iter().chain([Release::NEED]);
-    cases![
+    let with_docker = cases![
         needs.clone();
         current_docker_works_with_a_remote_resolver: [Release::NEED],
         current_docker_works_with_systemd_resolved: both(),
@@ -40,7 +41,9 @@ pub fn cases() -> Vec<Case> {
         preference::debian_docker_prefers_ipv4,
         crowd::first_queries_succeed_with_current_docker: both(),
         crowd::first_queries_succeed_with_debian_docker: resolved::NEEDS,
-    ]
+    ];
+    let without_docker = cases![overlay::NEEDS; stand_in::driver_connects_and_isolates_containers];
+    [with_docker, without_docker].concat()
 }
 
 fn current_docker_works_with_a_remote_resolver() -> Result {

@@ -51,6 +51,7 @@ mod plugins;
 mod podman;
 mod portmap;
 mod relays;
+mod rulesets;
 mod runtimes;
 mod scenarios;
 mod services;
@@ -113,6 +114,7 @@ fn main() -> ::lab::Result<ExitCode> {
         ("podman", podman::cases()),
         ("portmap", portmap::cases()),
         ("relays", relays::cases()),
+        ("rulesets", rulesets::cases()),
         ("runtimes", runtimes::cases()),
         ("scenarios", scenarios::cases()),
         ("services", services::cases()),

@@ -1,6 +1,6 @@
 //! Each test belongs to a step of `.ci/run`, `.ci/release` or `.ci/weekly`. `make test` has all
-//! cases that are in no part of `tests/slow.txt`, so it remains to check the parts, and the groups
-//! of the Kubernetes suite.
+//! cases that `tests/slow.txt` does not declare slow, so it remains to check its parts, and the
+//! groups of the Kubernetes suite.
 use std::collections::BTreeSet;
 use std::process::Command;
 
@@ -21,7 +21,7 @@ fn each_part_of_the_slow_tests_has_a_step() {
     let parts = list
         .lines()
         .filter_map(|line| line.strip_prefix('[')?.strip_suffix(']'));
-    let parts = parts.filter(|part| !WITH_OWN_COMMANDS.contains(part));
+    let parts = parts.filter(|part| *part != "quick" && !WITH_OWN_COMMANDS.contains(part));
     expect_steps(parts, &["test_part", "test_shipped_part", "run_part"]);
     for part in WITH_OWN_COMMANDS {
         check_step(part).unwrap();
