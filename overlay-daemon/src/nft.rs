@@ -18,14 +18,18 @@ pub mod fake;
 mod held;
 pub mod log_limit;
 mod monitor;
+mod sets;
 mod table;
+mod writer;
 
 use netlink::nft::{Family, Handle, Key, Table, Transaction};
 use tracing::warn;
 
 pub(crate) use self::held::{HeldPackets, without_held_packets};
 pub use self::monitor::Monitor;
+pub use self::sets::{AddressSet, update_set};
 pub use self::table::KernelTable;
+pub use self::writer::SetWriter;
 
 /// The `filter` tables of iptables-nft and ip6tables-nft.
 pub(crate) const IPTABLES: [Table; 2] = [
@@ -41,9 +45,9 @@ pub enum Operation {
 
 /// A table with a single writer. Each write is one atomic transaction.
 ///
-/// A table that rarely changes is written with [`Self::verify_or_replace`]. A large one is written
-/// with [`Self::try_patch`] and, if that returns false, with [`Self::replace`] or
-/// [`Self::replace_with_log`].
+/// A constant table is written with [`Self::verify_or_replace`], and one with sets of addresses by
+/// a [`SetWriter`]. A large one is written with [`Self::try_patch`] and, if that returns false,
+/// with [`Self::replace`] or [`Self::replace_with_log`].
 pub trait ManagedTable {
     fn name(&self) -> &'static str;
 

@@ -14,10 +14,13 @@ use node_api::tunnels::EncryptionMode;
 use sha2::{Digest, Sha256};
 
 use super::exempt_destinations::ExemptDestinations;
+use crate::nft::AddressSet;
 use crate::overlay::firewall::overlay_ports::POD_SOURCE_PORTS;
 
 /// The set of links that connect to the pools' LANs.
 pub(super) const LANS: &str = "lans";
+/// The addresses of all nodes.
+pub(super) const NODES: AddressSet = AddressSet("nodes4", "nodes6");
 /// Accepts the packets that do not open or continue a connection to the outside.
 const INSIDE: &str = "inside";
 /// The chain for packets from a LAN whose source has no treatment.
@@ -87,11 +90,6 @@ impl Stage {
     }
 }
 
-/// The name of the set with the addresses of all nodes.
-pub(super) fn node_set(family: IpFamily) -> &'static str {
-    family.choose("nodes4", "nodes6")
-}
-
 /// What the rules depend on.
 #[derive(Debug)]
 pub(super) struct Layout {
@@ -114,9 +112,7 @@ impl Layout {
     /// Adds the empty sets and maps, and the chains that do not depend on treatments.
     pub fn add_frame(&self, transaction: &mut Transaction) {
         transaction.add_set(LANS, Type::InterfaceName);
-        for family in IpFamily::ALL {
-            transaction.add_set(node_set(family), Type::address(family));
-        }
+        NODES.define(transaction);
         add_chain(transaction, INSIDE, self.inside_rules());
         add_chain(transaction, UNKNOWN_POD, self.unknown_pod_rules());
         for stage in Stage::ALL {
@@ -165,7 +161,7 @@ impl Layout {
             packets.push(Expr::destination(*network, Op::Equal));
         }
         for family in IpFamily::ALL {
-            packets.push(Expr::destination_in_set(family, node_set(family)));
+            packets.push(Expr::destination_in_set(family, NODES.name(family)));
         }
         let accepted = |packets: Expr| packets.then(Expr::accept());
         packets.into_iter().map(accepted).collect()

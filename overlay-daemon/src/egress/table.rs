@@ -11,8 +11,8 @@ use node_api::tunnels::EncryptionMode;
 use tracing::debug;
 
 use super::exempt_destinations::ExemptDestinations;
-use super::rules::{LANS, Layout, Stage, node_set};
-use crate::nft::ManagedTable;
+use super::rules::{LANS, Layout, NODES, Stage};
+use crate::nft::{ManagedTable, update_set};
 
 pub(super) const TABLE: Table = Table::new(Family::Inet, "heddle_egress");
 
@@ -104,10 +104,8 @@ impl<T: ManagedTable> EgressTable<T> {
 /// Adds the operations that turn `old` into `new`, if they differ.
 fn change(transaction: &mut Transaction, layout: &Layout, old: &TableContent, new: &TableContent) {
     let link = |name: &String| Element::from(Key::interface(name));
-    let removed_lans: Vec<_> = old.lans.difference(&new.lans).map(link).collect();
-    let added_lans: Vec<_> = new.lans.difference(&old.lans).map(link).collect();
-    transaction.delete_elements(LANS, &removed_lans);
-    transaction.add_elements(LANS, &added_lans);
+    update_set(transaction, LANS, &old.lans, &new.lans, link);
+    NODES.update(transaction, &old.nodes, &new.nodes);
 
     let old_handlings: BTreeSet<_> = old.pods.values().collect();
     let new_handlings: BTreeSet<_> = new.pods.values().collect();
@@ -115,17 +113,16 @@ fn change(transaction: &mut Transaction, layout: &Layout, old: &TableContent, ne
         layout.add_handling(transaction, handling);
     }
     for family in IpFamily::ALL {
-        transaction.delete_elements(node_set(family), &extra_nodes(family, old, new));
-        transaction.add_elements(node_set(family), &extra_nodes(family, new, old));
+        let [old, new] = [old, new].map(|content| {
+            let pods = content.pods.iter();
+            BTreeSet::from_iter(pods.filter(|(pod, _)| IpFamily::of(**pod) == family))
+        });
         for stage in Stage::ALL {
-            let keys = extra_pods(family, old, new).map(|(pod, _)| Key::from(pod).into());
-            transaction.delete_elements(&stage.map(family), &keys.collect::<Vec<_>>());
-            let entries = extra_pods(family, new, old).map(|(pod, handling)| Element {
-                key: pod.into(),
+            let jump = |&(pod, handling): &(&IpAddr, &Handling)| Element {
                 value: Some(Value::Jump(stage.chain(handling))),
-                comment: None,
-            });
-            transaction.add_elements(&stage.map(family), &entries.collect::<Vec<_>>());
+                ..Key::from(*pod).into()
+            };
+            update_set(transaction, &stage.map(family), &old, &new, jump);
         }
     }
     for handling in old_handlings.difference(&new_handlings) {
@@ -133,30 +130,6 @@ fn change(transaction: &mut Transaction, layout: &Layout, old: &TableContent, ne
             transaction.delete_chain(&stage.chain(handling));
         }
     }
-}
-
-/// The elements for node addresses that are in `content` but not in `other`.
-fn extra_nodes(family: IpFamily, content: &TableContent, other: &TableContent) -> Vec<Element> {
-    content
-        .nodes
-        .difference(&other.nodes)
-        .filter(|address| IpFamily::of(**address) == family)
-        .map(|address| Key::from(*address).into())
-        .collect()
-}
-
-/// The pods in `content` whose handling in `other` is missing or different.
-fn extra_pods<'a>(
-    family: IpFamily,
-    content: &'a TableContent,
-    other: &TableContent,
-) -> impl Iterator<Item = (IpAddr, &'a Handling)> {
-    content
-        .pods
-        .iter()
-        .filter(move |(pod, _)| IpFamily::of(**pod) == family)
-        .filter(|(pod, handling)| other.pods.get(*pod) != Some(*handling))
-        .map(|(pod, handling)| (*pod, handling))
 }
 
 /// The pod's handling in the kernel's table; `None` if the pod is not selected, or if no pod uses
@@ -200,10 +173,5 @@ pub(super) fn installed_pods(table: &mut impl ManagedTable) -> netlink::Result<B
 
 /// The addresses of the nodes in the kernel's table.
 pub(super) fn installed_nodes(nft: &mut Handle) -> netlink::Result<BTreeSet<IpAddr>> {
-    let mut nodes = BTreeSet::new();
-    for family in IpFamily::ALL {
-        let elements = nft.elements(TABLE, node_set(family))?;
-        nodes.extend(elements.iter().filter_map(|element| element.key.address()));
-    }
-    Ok(nodes)
+    NODES.read(nft, TABLE)
 }

@@ -3,7 +3,7 @@
 //! For each direction, a map takes a pod's address to its chain. The per-packet cost depends only
 //! on the number of rules in these chains, not on the number of pods and policies.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use netlink::nft::{Element, Expr, IpFamily, Key, Transaction, Type, Value};
@@ -123,24 +123,6 @@ fn change_entries(
             })
             .collect();
         change(transaction, operation, map(direction, family), &elements);
-    }
-}
-
-/// Adds `addresses` to the sets of their address families, or deletes them, depending on
-/// `operation`. `set` returns the name of a family's set.
-pub fn change_addresses(
-    transaction: &mut Transaction,
-    operation: Operation,
-    set: fn(IpFamily) -> &'static str,
-    addresses: &BTreeSet<IpAddr>,
-) {
-    for family in IpFamily::ALL {
-        let elements: Vec<Element> = addresses
-            .iter()
-            .filter(|address| IpFamily::of(**address) == family)
-            .map(|address| Key::from(*address).into())
-            .collect();
-        change(transaction, operation, set(family), &elements);
     }
 }
 

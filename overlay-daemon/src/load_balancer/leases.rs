@@ -8,13 +8,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use netlink::nft::{self, Expr, Family, Hook, IpFamily, Table, Transaction};
+use netlink::nft::{Expr, Family, Hook, IpFamily, Table, Transaction};
 use netlink::{Handle, LeasedAddress};
 use node_api::names::PROTOCOL;
 use tracing::warn;
 
 use crate::core::State;
-use crate::nft::{KernelTable, ManagedTable, Monitor, delete_table};
+use crate::nft::{AddressSet, KernelTable, Monitor, SetWriter, delete_table};
 
 /// How long the addresses outlive a daemon that crashes or hangs.
 pub(super) const LIFETIME: Duration = Duration::from_secs(20);
@@ -28,13 +28,12 @@ const MARK: u32 = PROTOCOL as u32;
 pub(super) const TABLE: Table = Table::new(Family::Inet, "heddle_load_balancer");
 const INPUT: &str = "input";
 const UNSERVED: &str = "unserved";
-const HELD_V4: &str = "held4";
-const HELD_V6: &str = "held6";
+const HELD: AddressSet = AddressSet("held4", "held6");
 
 /// Writes the addresses and the table. Dropping it extends the addresses' lifetime.
 #[derive(Debug)]
 pub(super) struct AddressLeases {
-    table: KernelTable,
+    writer: SetWriter<KernelTable, (), 1>,
     held: BTreeSet<LeasedAddress>,
     pub lifetime: Duration,
 }
@@ -43,7 +42,7 @@ impl AddressLeases {
     pub fn new(state: &State) -> netlink::Result<Self> {
         Ok(Self {
             // Drift needs no notification, because each tick calls `is_current`.
-            table: state.shared::<Monitor>().manage(TABLE, || {})?,
+            writer: SetWriter::new(state.shared::<Monitor>().manage(TABLE, || {})?, [HELD]),
             held: BTreeSet::new(),
             lifetime: LIFETIME,
         })
@@ -51,7 +50,7 @@ impl AddressLeases {
 
     /// Whether `held` matches the last write, and the table is intact.
     pub fn is_current(&self, held: &BTreeSet<LeasedAddress>) -> bool {
-        self.held == *held && self.table.is_intact()
+        self.held == *held && self.writer.current(&()).is_some()
     }
 
     /// Makes these the only leased addresses.
@@ -61,17 +60,14 @@ impl AddressLeases {
         held: BTreeSet<LeasedAddress>,
     ) -> netlink::Result<()> {
         let existing = existing(handle)?;
-        let is_table_current = self.is_current(&held);
         self.held = held;
         let surplus = existing.difference(&self.held);
         // A failed deletion must not keep other addresses from being added, so its error is
         // returned last. Any error makes the caller repeat the write.
         let deleted = handle.execute(surplus.map(LeasedAddress::delete).collect());
         // Write the table first, so that no address is ever unprotected.
-        if !is_table_current {
-            self.table
-                .verify_or_replace(|transaction| fill(transaction, &self.held))?;
-        }
+        let addresses = self.held.iter().map(|lease| lease.ip).collect();
+        self.writer.write(&(), [addresses], define)?;
         let added = self
             .held
             .difference(&existing)
@@ -117,7 +113,8 @@ pub(super) fn remove() -> netlink::Result<bool> {
 
 /// Adds the rules that refuse new connections to the node itself via a held address. Service
 /// traffic does not match, because it has already been translated or taken by IPVS.
-fn fill(transaction: &mut Transaction, held: &BTreeSet<LeasedAddress>) {
+fn define(transaction: &mut Transaction) {
+    HELD.define(transaction);
     transaction.add_regular_chain(UNSERVED);
     for allowed in Expr::neighbour_discovery()
         .into_iter()
@@ -135,15 +132,7 @@ fn fill(transaction: &mut Transaction, held: &BTreeSet<LeasedAddress>) {
     transaction.add_rule(UNSERVED, Expr::drop_packet(), None);
     transaction.add_base_chain(INPUT, Hook::LATE_INPUT);
     for family in IpFamily::ALL {
-        let set = family.choose(HELD_V4, HELD_V6);
-        let elements: Vec<_> = held
-            .iter()
-            .filter(|lease| IpFamily::of(lease.ip) == family)
-            .map(|lease| nft::Key::from(lease.ip).into())
-            .collect();
-        transaction.add_set(set, nft::Type::address(family));
-        transaction.add_elements(set, &elements);
-        let to_held_address = Expr::destination_in_set(family, set);
+        let to_held_address = Expr::destination_in_set(family, HELD.name(family));
         transaction.add_rule(INPUT, to_held_address.then(Expr::goto(UNSERVED)), None);
     }
 }

@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use cni::networks::DEFAULT;
 use ipnetwork::{IpNetwork, Ipv6Network};
-use itertools::{EitherOrBoth, Itertools};
+use itertools::Itertools;
 use netlink::nft::{
     Element, Expr, Family, FrameSource, Hook, Key, Table, Transaction, Type, Value,
 };
@@ -27,6 +27,7 @@ use policy::isolation::{Isolation, NO_COMMON_NETWORK};
 
 pub(super) use self::one_way::FLOW_SETS;
 use crate::names::outputs::LocalResident;
+use crate::nft::update_set;
 
 pub(super) const TABLE: Table = Table::new(Family::Bridge, NETWORKS_TABLE.name);
 /// Maps a port to the chain of its class.
@@ -82,22 +83,6 @@ impl BridgePort {
         self.default_network() != DefaultNetwork::Attached
     }
 
-    /// This port's elements in the class map, and in the `CLOSED` and `SIBLINGS` sets.
-    fn elements<'a>(&'a self, name: &'a str) -> impl Iterator<Item = PortElement<'a>> {
-        let sets: &[&str] = match self.default_network() {
-            DefaultNetwork::Attached => &[],
-            DefaultNetwork::OnOtherInterface => &[CLOSED, SIBLINGS],
-            DefaultNetwork::Absent => &[CLOSED],
-        };
-        let in_sets = sets.iter().map(|set| (*set, None));
-        let all = in_sets.chain([(CLASSES, Some(self.class.as_str()))]);
-        all.map(move |(set, chain)| PortElement {
-            set,
-            port: name,
-            chain,
-        })
-    }
-
     fn default_network(&self) -> DefaultNetwork {
         if self.local.resident.attached.contains(DEFAULT) {
             DefaultNetwork::Attached
@@ -146,18 +131,8 @@ pub(super) struct Segment {
     pub ports: Arc<BridgePorts>,
     classes: BTreeSet<String>,
     lists: port_lists::Lists,
-    /// The sorted port names in each nftables set, by set name. This covers the sets of the classes
-    /// and the sets of `port_lists`.
-    reached: BTreeMap<String, Vec<String>>,
-}
-
-/// A port in a set or in the map.
-#[derive(PartialEq, Eq)]
-struct PortElement<'a> {
-    set: &'a str,
-    port: &'a str,
-    /// For a map element, the chain that the port jumps to.
-    chain: Option<&'a str>,
+    /// The port names in each nftables set, by set name.
+    sets: BTreeMap<String, BTreeSet<String>>,
 }
 
 impl Segment {
@@ -169,7 +144,7 @@ impl Segment {
             .map(|port| (&port.class, port.address))
             .collect();
         let may_connect = |source, destination| isolation.refusal(source, destination).is_none();
-        let mut reached: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        let mut sets: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         for (&class, &sender) in &examples {
             let mut initiators = BTreeMap::new();
             for (&other, &receiver) in &examples {
@@ -184,7 +159,7 @@ impl Segment {
             }
             for (name, port) in ports.iter() {
                 if let Some(set) = initiators.get(&port.class) {
-                    reached.entry(set.clone()).or_default().push(name.clone());
+                    sets.entry(set.clone()).or_default().insert(name.clone());
                 }
             }
         }
@@ -202,15 +177,21 @@ impl Segment {
                 .names()
                 .filter(is_limited)
                 .map(port_lists::servers);
-            for set in clients.chain(servers) {
-                reached.entry(set).or_default().push(name.clone());
+            let closed: &[&str] = match port.default_network() {
+                DefaultNetwork::Attached => &[],
+                DefaultNetwork::OnOtherInterface => &[CLOSED, SIBLINGS],
+                DefaultNetwork::Absent => &[CLOSED],
+            };
+            let closed = closed.iter().map(ToString::to_string);
+            for set in clients.chain(servers).chain(closed) {
+                sets.entry(set).or_default().insert(name.clone());
             }
         }
         Self {
             lists,
             classes: examples.into_keys().cloned().collect(),
             ports,
-            reached,
+            sets,
         }
     }
 
@@ -249,17 +230,18 @@ impl Segment {
             }
         }
         port_lists::update(transaction, &old.lists, &self.lists);
-        for removed in old.elements_missing_in(self) {
-            let element = Element::from(Key::interface(removed.port));
-            transaction.delete_elements(removed.set, &[element]);
+        let empty = BTreeSet::new();
+        for set in old.sets.keys().merge(self.sets.keys()).dedup() {
+            let [old, new] = [old, self].map(|segment| segment.sets.get(set).unwrap_or(&empty));
+            update_set(transaction, set, old, new, |port| {
+                Key::interface(port).into()
+            });
         }
-        for added in self.elements_missing_in(old) {
-            let element = Element {
-                value: added.chain.map(|chain| Value::Jump(chain.to_owned())),
-                ..Key::interface(added.port).into()
-            };
-            transaction.add_elements(added.set, &[element]);
-        }
+        let jump = |&(port, class): &(&String, &String)| Element {
+            value: Some(Value::Jump(class.clone())),
+            ..Key::interface(port).into()
+        };
+        update_set(transaction, CLASSES, &old.jumps(), &self.jumps(), jump);
         port_lists::delete_sets(transaction, &old.lists, &self.lists);
         for class in old.classes.difference(&self.classes) {
             transaction.flush_chain(class);
@@ -270,31 +252,10 @@ impl Segment {
         }
     }
 
-    /// The set and map elements that `self` has and `other` lacks.
-    fn elements_missing_in<'a>(&'a self, other: &'a Self) -> Vec<PortElement<'a>> {
-        let mut missing = Vec::new();
-        for (name, port) in self.ports.iter() {
-            let counterpart = other.ports.get(name);
-            if counterpart != Some(port) {
-                let known =
-                    Vec::from_iter(counterpart.into_iter().flat_map(|it| it.elements(name)));
-                missing.extend(port.elements(name).filter(|it| !known.contains(it)));
-            }
-        }
-        for (set, ports) in &self.reached {
-            let known = other.reached.get(set).into_iter().flatten();
-            let pairs = ports.iter().merge_join_by(known, Ord::cmp);
-            missing.extend(
-                pairs
-                    .filter_map(EitherOrBoth::just_left)
-                    .map(|port| PortElement {
-                        set,
-                        port,
-                        chain: None,
-                    }),
-            );
-        }
-        missing
+    /// The content of the map `CLASSES`: each port's name with its class.
+    fn jumps(&self) -> BTreeSet<(&String, &String)> {
+        let ports = self.ports.iter();
+        ports.map(|(name, port)| (name, &port.class)).collect()
     }
 }
 

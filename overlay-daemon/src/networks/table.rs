@@ -8,20 +8,23 @@
 //! therefore also blocks queries that `inet heddle_dns` has not redirected, which another name
 //! server would otherwise resolve.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr};
 
 use base::Protocol;
 use cni::networks::NAME_SERVERS;
 use ipnetwork::{IpNetwork, Ipv6Network};
-use netlink::nft::{Chain, Expr, Hook, IpFamily, Op, Transaction, Type};
+use netlink::nft::{Chain, Expr, Hook, IpFamily, Op, Transaction};
 use node_api::gateway;
 use node_host::resolver_files::DNS_PORT;
 use policy::isolation::{INTERNAL_NETWORK, NO_COMMON_NETWORK, is_network_rule};
 use policy::{Changes, RuleSet};
 
-use crate::enforcement::compiled::{self, DENY, change_addresses};
-use crate::nft::{Operation, log_limit};
+use crate::enforcement::compiled::{self, DENY};
+use crate::nft::{AddressSet, log_limit};
 
+/// The addresses of all residents.
+const RESIDENTS: AddressSet = AddressSet("members4", "members6");
 const PREROUTING: &str = "prerouting";
 const QUERIES: &str = "queries";
 const FROM_PODS: &str = "from-pods";
@@ -72,10 +75,8 @@ pub(super) fn fill(
         transaction.add_chain(&Chain { name, hook });
     }
     compiled::add(transaction, rules, is_network_rule);
-    for family in IpFamily::ALL {
-        transaction.add_set(resident_set(family), Type::address(family));
-    }
-    change_addresses(transaction, Operation::Add, resident_set, &rules.known);
+    RESIDENTS.define(transaction);
+    RESIDENTS.update(transaction, &BTreeSet::new(), &rules.known);
 
     // Evaluate every packet in the original direction, so that a rule change also ends existing
     // connections.
@@ -134,23 +135,7 @@ fn add_deny_rules(transaction: &mut Transaction, node: &FixedRuleInputs, log_gro
 /// Adds the operations for `changes` to the transaction. `rules` is the new rule set.
 pub(super) fn update(transaction: &mut Transaction, changes: &Changes, rules: &RuleSet) {
     compiled::update(transaction, changes, rules, is_network_rule);
-    change_addresses(
-        transaction,
-        Operation::Delete,
-        resident_set,
-        &changes.removed_known,
-    );
-    change_addresses(
-        transaction,
-        Operation::Add,
-        resident_set,
-        &changes.added_known,
-    );
-}
-
-/// The name of the set with the addresses of all residents.
-fn resident_set(family: IpFamily) -> &'static str {
-    family.choose("members4", "members6")
+    RESIDENTS.update(transaction, &changes.removed_known, &changes.added_known);
 }
 
 /// Adds the rules for DNS. `prerouting` lets queries to the name server's port 53 through. They are
@@ -185,7 +170,7 @@ fn add_query_rules(transaction: &mut Transaction, node: &FixedRuleInputs) {
 /// source to the VXLAN device's address.
 fn host_source_rule(pod_cidr: IpNetwork, endpoints: &[IpAddr]) -> Expr {
     let family = IpFamily::of(pod_cidr.ip());
-    let mut rule = Expr::destination_in_set(family, resident_set(family))
+    let mut rule = Expr::destination_in_set(family, RESIDENTS.name(family))
         .then(Expr::destination(pod_cidr, Op::NotEqual))
         .then(Expr::source(pod_cidr, Op::NotEqual));
     for &endpoint in endpoints {

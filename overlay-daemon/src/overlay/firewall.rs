@@ -45,7 +45,7 @@ use std::net::IpAddr;
 use gossip::transit;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
-use netlink::nft::{Chain, Element, Expr, Handle, Hook, IpFamily, Key, Op, Transaction, Type};
+use netlink::nft::{Chain, Expr, Handle, Hook, IpFamily, Op, Transaction};
 use node_api::channel::Kind;
 use node_api::config::{Config, Encryption, FastPath, MembershipKind};
 use node_api::names::MULTICAST_VNI_BIT;
@@ -54,16 +54,14 @@ use node_api::{Guard, Node, contains};
 use node_host::tables::TABLE;
 
 use self::rules::FirewallRules;
-use crate::nft::log_limit;
+use crate::nft::{AddressSet, log_limit};
 use crate::overlay::confinement::Confinement;
 use crate::overlay::exits::Exits;
 use crate::overlay::rule_comment::rule_comment;
 use crate::overlay::underlay::Underlay;
 use crate::system::vpn::Vpn;
 
-const PEERS_V4: &str = "peers4";
-const PEERS_V6: &str = "peers6";
-const PEER_SETS: [&str; 2] = [PEERS_V4, PEERS_V6];
+const PEERS: AddressSet = AddressSet("peers4", "peers6");
 /// Holds all our rules for the output hook. Every outgoing VXLAN packet passes that hook, so
 /// additional chains would be costly.
 const OUTPUT: &str = "output";
@@ -259,16 +257,15 @@ impl Firewall {
         self.tunnel_port.is_none() || !self.peers.is_empty()
     }
 
-    /// Adds the sets, chains and rules to a new table. Uses `peers` rather than `self.peers`.
-    fn fill(&self, transaction: &mut Transaction, peers: &BTreeSet<IpAddr>, extras: Extras) {
-        for (name, key) in [(PEERS_V4, Type::Ipv4Address), (PEERS_V6, Type::Ipv6Address)] {
-            transaction.add_set(name, key);
-        }
+    /// Adds the sets, chains and rules to a new table. The [`writer`] adds the peers and the
+    /// encrypted nodes.
+    fn define(&self, transaction: &mut Transaction, extras: Extras) {
+        PEERS.define(transaction);
         let rules = self.rules(extras);
         self.add_limit_sets(transaction);
         detoured::add(transaction, &self.detoured);
         if self.tunnel_port.is_some() {
-            to_nodes::add_sets(transaction, &self.encrypted_nodes);
+            to_nodes::ENCRYPTED.define(transaction);
         }
         if extras >= Extras::Log {
             log_limit::add_sets(transaction);
@@ -296,9 +293,6 @@ impl Firewall {
         let optional = fixed_source::CHAINS.into_iter().chain(to_nodes::CHAINS);
         for (name, hook) in optional.filter(|(name, _)| has_rules(name)) {
             transaction.add_chain(&Chain { name, hook });
-        }
-        for (set, elements) in peer_elements(peers.iter()) {
-            transaction.add_elements(set, &elements);
         }
         let comment = rule_comment(&rules);
         for (chain, rule) in rules {
@@ -410,29 +404,10 @@ impl Firewall {
 
 /// Matches packets to a peer's underlay address, one expression per family.
 fn to_peers() -> [Expr; 2] {
-    [
-        Expr::destination_in_set(IpFamily::Ipv4, PEERS_V4),
-        Expr::destination_in_set(IpFamily::Ipv6, PEERS_V6),
-    ]
+    IpFamily::ALL.map(|family| Expr::destination_in_set(family, PEERS.name(family)))
 }
 
 /// Reads the addresses that the kernel's table accepts VXLAN packets from.
 pub fn accepted_peers(handle: &mut Handle) -> netlink::Result<BTreeSet<IpAddr>> {
-    addresses_in(handle, PEER_SETS)
-}
-
-fn addresses_in(handle: &mut Handle, sets: [&str; 2]) -> netlink::Result<BTreeSet<IpAddr>> {
-    let mut addresses = BTreeSet::new();
-    for set in sets {
-        let elements = handle.elements(TABLE, set)?;
-        addresses.extend(elements.iter().filter_map(|element| element.key.address()));
-    }
-    Ok(addresses)
-}
-
-/// Converts peer addresses to set elements, grouped by set name.
-fn peer_elements<'a>(peers: impl Iterator<Item = &'a IpAddr>) -> [(&'static str, Vec<Element>); 2] {
-    let (ipv4, ipv6): (Vec<IpAddr>, _) = peers.partition(|peer| peer.is_ipv4());
-    let elements = |peers: Vec<IpAddr>| peers.into_iter().map(|ip| Key::from(ip).into()).collect();
-    [(PEERS_V4, elements(ipv4)), (PEERS_V6, elements(ipv6))]
+    PEERS.read(handle, TABLE)
 }

@@ -28,7 +28,7 @@ use node_host::forwarding::{global_key, interface_key};
 
 use super::underlay::Underlay;
 use crate::core::sysctls::{self, ensure};
-use crate::nft::ManagedTable;
+use crate::nft::{ManagedTable, SetWriter};
 
 pub(super) const TABLE: Table = Table::new(Family::Inet, "heddle_forwarding");
 const CHAIN: &str = "forward";
@@ -37,12 +37,11 @@ pub(super) const IPV6_DEFAULT: &str = "net/ipv6/conf/default/forwarding";
 /// Maintains the forwarding sysctls and the table.
 #[derive(Debug)]
 pub(super) struct HostForwarding<T> {
-    table: T,
-    written: Restriction,
+    writer: SetWriter<T, Restriction, 0>,
 }
 
 /// The content of the table.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 struct Restriction {
     /// The interfaces, per family, that forward packets only because of Heddle.
     interfaces: Vec<(IpFamily, String)>,
@@ -62,8 +61,7 @@ struct HostAccess<'a> {
 impl<T: ManagedTable> HostForwarding<T> {
     pub fn new(table: T) -> Self {
         Self {
-            table,
-            written: Restriction::default(),
+            writer: SetWriter::new(table, []),
         }
     }
 
@@ -92,7 +90,7 @@ impl<T: ManagedTable> HostForwarding<T> {
             .chain(&ipv6)
             .filter(|link| link.kind.as_deref() == Some("bridge"));
         // Write the table before the sysctls, so that no unrelated packet slips through in between.
-        let count = self.restrict(Restriction {
+        let count = self.restrict(&Restriction {
             interfaces,
             foreign_bridges: bridges.map(|link| link.name.clone()).collect(),
             ranges: ranges.to_vec(),
@@ -107,18 +105,12 @@ impl<T: ManagedTable> HostForwarding<T> {
 
     /// Writes the table, or deletes it if no interface is restricted. Returns the number of
     /// transactions.
-    fn restrict(&mut self, wanted: Restriction) -> netlink::Result<usize> {
+    fn restrict(&mut self, wanted: &Restriction) -> netlink::Result<usize> {
         if wanted.interfaces.is_empty() {
-            return self.table.delete().map(usize::from);
+            return self.writer.delete().map(usize::from);
         }
-        if self.table.is_intact() && self.written == wanted {
-            return Ok(0);
-        }
-        let is_replaced = self
-            .table
-            .verify_or_replace(|transaction| wanted.fill(transaction))?;
-        self.written = wanted;
-        Ok(usize::from(is_replaced))
+        let define = |transaction: &mut Transaction| wanted.fill(transaction);
+        self.writer.write(wanted, [], define).map(usize::from)
     }
 }
 

@@ -8,9 +8,9 @@ use netlink::nft::{Chain, Element, Expr, Hook, IpFamily, Key, Op, Transaction, T
 use node_api::names::POLICY_LOG_PREFIX;
 use policy::RuleSet;
 
-use crate::enforcement::compiled::{self, DENY, REFUSE, change, change_addresses};
+use crate::enforcement::compiled::{self, DENY, REFUSE, change};
 use crate::enforcement::grants;
-use crate::nft::{Operation, destinations, log_limit};
+use crate::nft::{AddressSet, Operation, destinations, log_limit};
 
 const FORWARD: &str = "forward";
 const INPUT: &str = "input";
@@ -23,15 +23,10 @@ const UNKNOWN: &str = "unknown-pod";
 /// Enough for the packets that a few pods can log within the [`destinations`] timeout.
 const MAX_DESTINATIONS: u32 = 8192;
 
-/// Names the set of all local pod addresses.
-fn known_set(family: IpFamily) -> &'static str {
-    family.choose("known4", "known6")
-}
-
-/// Names the set of the local pod addresses that no policy selects.
-fn unselected_set(family: IpFamily) -> &'static str {
-    family.choose("unselected4", "unselected6")
-}
+/// The addresses of all local pods.
+const KNOWN: AddressSet = AddressSet("known4", "known6");
+/// The addresses of the local pods that no policy selects.
+pub(super) const UNSELECTED: AddressSet = AddressSet("unselected4", "unselected6");
 
 /// Names the set that matches hairpin traffic. It has an `address . address` element for each local
 /// pod address.
@@ -75,8 +70,8 @@ pub(super) fn fill(
     rules: &RuleSet,
 ) {
     for family in IpFamily::ALL {
-        transaction.add_set(known_set(family), Type::address(family));
-        transaction.add_set(unselected_set(family), Type::address(family));
+        transaction.add_set(KNOWN.name(family), Type::address(family));
+        transaction.add_set(UNSELECTED.name(family), Type::address(family));
         transaction.add_set(
             own_set(family),
             family.choose(Type::Ipv4Pair, Type::Ipv6Pair),
@@ -118,19 +113,9 @@ pub(super) fn change_known<'a>(
             .filter(|address| IpFamily::of(**address) == family)
             .map(|address| (Key::from(*address).into(), Key::pair(*address).into()))
             .unzip();
-        change(transaction, operation, known_set(family), &known);
+        change(transaction, operation, KNOWN.name(family), &known);
         change(transaction, operation, own_set(family), &own);
     }
-}
-
-/// Changes the sets of the pods that no policy selects.
-pub(super) fn change_unselected(
-    transaction: &mut Transaction,
-    old: &BTreeSet<IpAddr>,
-    new: &BTreeSet<IpAddr>,
-) {
-    change_addresses(transaction, Operation::Delete, unselected_set, &(old - new));
-    change_addresses(transaction, Operation::Add, unselected_set, &(new - old));
 }
 
 /// Prefilters that match the forwarded packets which the [`PODS`] chain might stop. Any other
@@ -140,7 +125,7 @@ fn prefilters(network: &LocalNetwork) -> Vec<Expr> {
         return vec![Expr::default()];
     }
     let of_range = |&cidr: &IpNetwork| {
-        let set = unselected_set(IpFamily::of(cidr.ip()));
+        let set = UNSELECTED.name(IpFamily::of(cidr.ip()));
         [
             Expr::may_come_from(cidr).then(Expr::source_missing_in_set(cidr, set)),
             Expr::may_go_to(cidr).then(Expr::destination_missing_in_set(cidr, set)),
@@ -170,13 +155,13 @@ fn fixed_rules(network: &LocalNetwork) -> Vec<(&'static str, Expr)> {
         // These rules jump to the egress chain of the source, and to the ingress chain of the
         // destination.
         let [from, to] = compiled::jumps(family);
-        let from_known = Expr::source_in_set(family, known_set(family));
+        let from_known = Expr::source_in_set(family, KNOWN.name(family));
         let cidrs = network.pod_cidrs.iter();
         for cidr in cidrs.filter(|cidr| IpFamily::of(cidr.ip()) == family) {
             // Pods that have not been admitted.
             let unknown = [
-                Expr::source_missing_in_set(*cidr, known_set(family)),
-                Expr::destination_missing_in_set(*cidr, known_set(family)),
+                Expr::source_missing_in_set(*cidr, KNOWN.name(family)),
+                Expr::destination_missing_in_set(*cidr, KNOWN.name(family)),
             ];
             rules.extend(unknown.map(|rule| (PODS, rule.then(Expr::goto(UNKNOWN)))));
         }

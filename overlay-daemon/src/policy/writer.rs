@@ -96,7 +96,7 @@ impl<T: ManagedTable> TableWriter<T> {
                     // stay there.
                     table::change_known(transaction, operation, known.difference(written));
                 }
-                table::change_unselected(transaction, &were_unselected, &self.unselected);
+                table::UNSELECTED.update(transaction, &were_unselected, &self.unselected);
                 compiled::update(transaction, changes, rules, compiled::NO_FINAL_RULES);
                 grants::change(transaction, &grants);
             });
@@ -152,7 +152,7 @@ impl<T: ManagedTable> TableWriter<T> {
                 .replace_with_log(self.log_group, |transaction, log_group| {
                     self.network.log_group = log_group;
                     table::fill(transaction, &self.network, known, rules);
-                    table::change_unselected(transaction, &BTreeSet::new(), &self.unselected);
+                    table::UNSELECTED.update(transaction, &BTreeSet::new(), &self.unselected);
                     grants::change(transaction, grants);
                 })
         };

@@ -12,7 +12,7 @@ use node_api::names::{DEVICE, TUNNEL};
 
 use super::direct_access::FORWARD;
 use super::rules::FirewallRules;
-use super::{Firewall, PEERS_V4, PEERS_V6};
+use super::{Firewall, PEERS};
 
 /// The chain for the packets that [`Firewall::leaving`] matches.
 const LEAVING: &str = "leaving";
@@ -84,7 +84,7 @@ impl Firewall {
         let mut packets = Vec::new();
         for &range in &self.cluster_cidrs {
             let family = IpFamily::of(range.ip());
-            let peers = family.choose(PEERS_V4, PEERS_V6);
+            let peers = PEERS.name(family);
             for name in self.exits.0.keys() {
                 // `may_go_to` doesn't check the address family. The next hop match does, so the
                 // rule as a whole is exact.

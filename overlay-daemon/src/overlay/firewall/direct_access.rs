@@ -9,7 +9,7 @@ use node_api::config::Config;
 use node_api::names::{DEVICE, TUNNEL};
 
 use super::rules::FirewallRules;
-use super::{Firewall, Node, PEERS_V4, PEERS_V6};
+use super::{Firewall, Node, PEERS};
 
 pub(super) const FORWARD: &str = "forward";
 /// The chain for packets that may be entering the pod ranges from outside.
@@ -52,8 +52,8 @@ impl Firewall {
             Expr::input_interface(&self.bridge, Op::Equal),
             // On a direct path, a peer sends from its underlay address, unless
             // `Config::has_overlay_source` is true on that peer.
-            Expr::source_in_set(IpFamily::Ipv4, PEERS_V4),
-            Expr::source_in_set(IpFamily::Ipv6, PEERS_V6),
+            Expr::source_in_set(IpFamily::Ipv4, PEERS.0),
+            Expr::source_in_set(IpFamily::Ipv6, PEERS.1),
         ];
         if self.cluster_cidrs.is_empty() {
             // Only peers can send through the overlay.

@@ -11,9 +11,11 @@ use std::time::Duration;
 use base::daemon_table::{BLOCKED_V4, BLOCKED_V6};
 use netlink::nft::{DynamicSet, Expr, Handle, Hook, IpFamily, Op, Transaction, Type};
 use node_api::Guard;
+use node_host::tables::TABLE;
 
 use super::rules::FirewallRules;
-use super::{Extras, Firewall, NEW_CONNECTIONS, OUTPUT, addresses_in};
+use super::{Extras, Firewall, NEW_CONNECTIONS, OUTPUT};
+use crate::nft::AddressSet;
 
 /// Sees the first packet of each connection to this host.
 const LOCAL_CONNECTIONS: &str = "local-connections";
@@ -26,13 +28,12 @@ pub(super) const CHAINS: [(&str, Option<Hook>); 2] = [
 
 /// The sets of addresses whose new connections are dropped, one per family. The `bridge` plugin
 /// removes an address when it goes to a new pod.
-const BLOCKED: [&str; 2] = [BLOCKED_V4, BLOCKED_V6];
+const BLOCKED: AddressSet = AddressSet(BLOCKED_V4, BLOCKED_V6);
 /// How long an address stays blocked unless renewed, so that no pod stays blocked forever if the
 /// daemon stops.
 pub const BLOCK_TIMEOUT: Duration = Duration::from_secs(30);
 /// The sets with a token bucket for each address.
-const RATES_V4: &str = "rates4";
-const RATES_V6: &str = "rates6";
+const RATES: AddressSet = AddressSet("rates4", "rates6");
 /// After this time without a new connection, a bucket is full again.
 const RATE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The capacity of the blocked-address and token-bucket sets. A node has fewer pods than this.
@@ -49,11 +50,11 @@ const MAX_STATUS_RATE: u64 = 50;
 const MAX_STATUS_BURST: u32 = 100;
 
 pub fn blocked_addresses(nft: &mut Handle) -> netlink::Result<BTreeSet<IpAddr>> {
-    addresses_in(nft, BLOCKED)
+    BLOCKED.read(nft, TABLE)
 }
 
 pub fn blocked_set(address: IpAddr) -> &'static str {
-    IpFamily::of(address).choose(BLOCKED_V4, BLOCKED_V6)
+    BLOCKED.name(IpFamily::of(address))
 }
 
 impl Firewall {
@@ -61,15 +62,11 @@ impl Firewall {
         if self.connection_limit.is_none() {
             return;
         }
-        for (names, timeout) in [
-            (BLOCKED, BLOCK_TIMEOUT),
-            ([RATES_V4, RATES_V6], RATE_TIMEOUT),
-        ] {
-            let keys = [Type::Ipv4Address, Type::Ipv6Address];
-            for (name, key) in names.into_iter().zip(keys) {
+        for (set, timeout) in [(BLOCKED, BLOCK_TIMEOUT), (RATES, RATE_TIMEOUT)] {
+            for family in IpFamily::ALL {
                 transaction.add_dynamic_set(&DynamicSet {
-                    name,
-                    key,
+                    name: set.name(family),
+                    key: Type::address(family),
                     size: MAX_PODS,
                     timeout: Some(timeout),
                 });
@@ -97,15 +94,14 @@ impl Firewall {
         }
         for cidr in &self.masqueraded_cidrs {
             let family = IpFamily::of(cidr.ip());
-            let blocked = Expr::source_in_set(family, family.choose(BLOCKED_V4, BLOCKED_V6));
+            let blocked = Expr::source_in_set(family, BLOCKED.name(family));
             rules.drop(POD_CONNECTIONS, blocked, guard);
         }
         if extras >= Extras::RateLimits {
             let rate = limit.max(MIN_CONNECTION_RATE);
             for cidr in &self.masqueraded_cidrs {
                 let family = IpFamily::of(cidr.ip());
-                let flood =
-                    Expr::source_over_rate(family.choose(RATES_V4, RATES_V6), family, rate, rate);
+                let flood = Expr::source_over_rate(RATES.name(family), family, rate, rate);
                 rules.drop(POD_CONNECTIONS, flood, guard);
             }
         }

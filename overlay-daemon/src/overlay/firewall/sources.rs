@@ -15,7 +15,7 @@ use node_api::names::{DEVICE, TUNNEL};
 
 use super::overlay_ports::{FROM_PODS, POD_SOURCE_PORTS};
 use super::rules::FirewallRules;
-use super::{Firewall, OUTPUT, PEERS_V4, PEERS_V6, detoured, to_peers};
+use super::{Firewall, OUTPUT, PEERS, detoured, to_peers};
 
 pub(super) const SOURCE_CHECK: &str = "source-check";
 /// Packets that passed the base chain's prefilters and need a closer look.
@@ -177,6 +177,6 @@ impl Firewall {
 
 /// Matches datagrams in `family` that a peer sent itself, as opposed to its pods.
 fn from_peer(family: IpFamily) -> Expr {
-    let peers = Expr::source_in_set(family, family.choose(PEERS_V4, PEERS_V6));
+    let peers = Expr::source_in_set(family, PEERS.name(family));
     Expr::source_ports(&POD_SOURCE_PORTS, Op::NotEqual).then(peers)
 }

@@ -8,19 +8,17 @@
 //! - replies to a peer that has connected to a published port
 //! - connections that were masqueraded before the two nodes started to encrypt
 
-use std::collections::BTreeSet;
-use std::net::IpAddr;
-
-use netlink::nft::{Element, Expr, Hook, IpFamily, Key, Op, Transaction, Type};
+use netlink::nft::{Expr, Hook, IpFamily, Op};
 use node_api::names::{NODE_MARK, TUNNEL};
 
 use super::Firewall;
 use super::direct_access::FORWARD;
 use super::rules::FirewallRules;
 use super::sources::SOURCE_CHECK;
+use crate::nft::AddressSet;
 
-/// The names of the sets that hold [`Firewall::encrypted_nodes`], for IPv4 and IPv6.
-pub(super) const SETS: [&str; 2] = ["encrypted4", "encrypted6"];
+/// Holds [`Firewall::encrypted_nodes`]. Only a node with tunnels has this set.
+pub(super) const ENCRYPTED: AddressSet = AddressSet("encrypted4", "encrypted6");
 
 const STEER: &str = "steer";
 const TO_NODES: &str = "to-nodes";
@@ -52,7 +50,7 @@ impl Firewall {
         for &own in &self.pod_cidrs {
             let family = IpFamily::of(own.ip());
             let to_node = Expr::may_come_from(own)
-                .then(Expr::destination_in_set(family, set_name(family)))
+                .then(Expr::destination_in_set(family, ENCRYPTED.name(family)))
                 .then(Expr::input_interface(&self.bridge, Op::Equal));
             rules.add(STEER, to_node, Expr::goto(TO_NODES));
         }
@@ -71,7 +69,7 @@ impl Firewall {
             // Also mark packets that arrive through the tunnel from a peer's underlay address. A
             // strict reverse path filter, such as firewalld's, then finds the return route through
             // the tunnel.
-            let from_node = Expr::source_in_set(family, set_name(family))
+            let from_node = Expr::source_in_set(family, ENCRYPTED.name(family))
                 .then(Expr::input_interface_prefix(TUNNEL, Op::Equal));
             rules.add(FROM_NODES, from_node, mark());
 
@@ -79,38 +77,9 @@ impl Firewall {
             // route, this still works after another program has deleted the routing rule.
             let astray = Expr::output_interface_prefix(TUNNEL, Op::NotEqual)
                 .then(Expr::input_interface(&self.bridge, Op::Equal))
-                .then(Expr::destination_in_set(family, set_name(family)));
+                .then(Expr::destination_in_set(family, ENCRYPTED.name(family)));
             rules.add(TUNNEL_ONLY, astray.counted(), Expr::drop_packet());
         }
         rules.add(TO_NODES, Expr::default(), mark());
     }
-}
-
-/// Adds the sets to a new table.
-pub(super) fn add_sets(transaction: &mut Transaction, addresses: &BTreeSet<IpAddr>) {
-    for family in IpFamily::ALL {
-        transaction.add_set(set_name(family), Type::address(family));
-    }
-    update_sets(transaction, &BTreeSet::new(), addresses);
-}
-
-pub(super) fn update_sets(
-    transaction: &mut Transaction,
-    old: &BTreeSet<IpAddr>,
-    new: &BTreeSet<IpAddr>,
-) {
-    for family in IpFamily::ALL {
-        let only_in = |one: &BTreeSet<IpAddr>, other: &BTreeSet<IpAddr>| -> Vec<Element> {
-            one.difference(other)
-                .filter(|ip| IpFamily::of(**ip) == family)
-                .map(|ip| Key::from(*ip).into())
-                .collect()
-        };
-        transaction.delete_elements(set_name(family), &only_in(old, new));
-        transaction.add_elements(set_name(family), &only_in(new, old));
-    }
-}
-
-fn set_name(family: IpFamily) -> &'static str {
-    family.choose(SETS[0], SETS[1])
 }

@@ -9,8 +9,7 @@ use netlink::nft::{Chain, Concatenation, DynamicSet, Expr, Hook, IpFamily, KeyPa
 use node_api::config::Config;
 use tracing::debug;
 
-use crate::enforcement::compiled::change_addresses;
-use crate::nft::{KernelTable, ManagedTable, Operation, lacks_feature};
+use crate::nft::{AddressSet, KernelTable, SetWriter, lacks_feature};
 
 const POSTROUTING: &str = "postrouting";
 const TO_PODS: &str = "to-pods";
@@ -27,17 +26,19 @@ const RENEWAL_PAYLOAD: [u8; 4] = *b"HDNS";
 const RATE: u32 = 5000;
 const BURST: u32 = 1000;
 const MAX_PODS: u32 = 8192;
+/// The pods whose answers are held in the kernel's queue.
+const PODS: AddressSet = AddressSet("pods4", "pods6");
+const RATES: AddressSet = AddressSet("rates4", "rates6");
 
 /// The table that queues the answers to pods with domain rules, and with `flow_history` logs the
 /// others.
 pub struct AnswerTable {
-    table: KernelTable,
+    /// The rules depend on whether there are pods.
+    writer: SetWriter<KernelTable, bool, 1>,
     bridge: String,
     /// Serves as both the queue number and the nflog group.
     number: u16,
     has_history: bool,
-    /// The pods whose answers are held, or `None` if the table has not been written.
-    written: Option<BTreeSet<IpAddr>>,
 }
 
 /// Renews the lease by sending a datagram that a rule consumes. Using a transaction would make
@@ -68,49 +69,30 @@ impl HoldLease {
 impl AnswerTable {
     pub fn new(config: &Config, table: KernelTable) -> Self {
         Self {
-            table,
+            writer: SetWriter::new(table, [PODS]),
             bridge: config.bridge.clone(),
             number: config.domain_queue,
             has_history: config.flow_history,
-            written: None,
         }
     }
 
     pub fn has_drifted(&self) -> bool {
-        self.written.is_some() && !self.table.is_intact()
+        self.writer.has_drifted()
     }
 
     pub fn delete(&mut self) -> netlink::Result<()> {
-        self.written = None;
-        self.table.delete().map(drop)
+        self.writer.delete().map(drop)
     }
 
-    /// Makes the table hold the answers to `pods`.
+    /// Makes the table hold the answers to `pods`. Falls back to the iptables queue target if the
+    /// kernel lacks the nftables `queue` statement. If both fail, returns the first error, which
+    /// names the missing feature.
     pub fn write(&mut self, pods: &BTreeSet<IpAddr>) -> netlink::Result<()> {
-        // `written` stays `None` after a failure, so that the next call replaces the table.
-        match self.written.take() {
-            // A table without pods has no queue rules, so it cannot be patched.
-            Some(written) if self.table.is_intact() && !written.is_empty() => {
-                self.table.patch(|transaction| {
-                    change_addresses(transaction, Operation::Delete, pod_set, &(&written - pods));
-                    change_addresses(transaction, Operation::Add, pod_set, &(pods - &written));
-                })?;
-            }
-            _ => self.replace_with_any_queue(pods)?,
-        }
-        self.written = Some(pods.clone());
-        Ok(())
-    }
-
-    /// Replaces the table, falling back to the iptables queue target if the kernel lacks the
-    /// nftables `queue` statement. If both fail, returns the first error, which names the missing
-    /// feature.
-    fn replace_with_any_queue(&mut self, pods: &BTreeSet<IpAddr>) -> netlink::Result<()> {
-        match self.replace(pods, &Expr::queue(self.number)) {
+        match self.write_with(pods, &Expr::queue(self.number)) {
             Err(error) if lacks_feature(&error) => {
                 // `nft` lists this target as a `queue` statement, which this kernel cannot load.
                 let queue = Expr::rest_is_not_saved().then(Expr::iptables_queue(self.number));
-                let fallback = self.replace(pods, &queue);
+                let fallback = self.write_with(pods, &queue);
                 fallback.map_err(|fallback_error| {
                     debug!(error = %fallback_error, "cannot use the queue of iptables either");
                     error
@@ -120,41 +102,42 @@ impl AnswerTable {
         }
     }
 
-    /// Writes the whole table. `queue` is only used, and thus only needs kernel support, if there
-    /// are pods.
-    fn replace(&mut self, pods: &BTreeSet<IpAddr>, queue: &Expr) -> netlink::Result<()> {
-        let rules = self.rules((!pods.is_empty()).then_some(queue));
-        self.table.replace(|transaction| {
-            // The size leaves room for expired elements, which count until the kernel collects
-            // them.
-            transaction.add_dynamic_set(&DynamicSet {
-                name: LEASE,
-                key: Type::Number,
-                size: 16,
-                timeout: Some(LEASE_TIME),
-            });
-            for family in IpFamily::ALL {
-                let key = Type::address(family);
-                transaction.add_set(pod_set(family), key);
+    /// `queue` is only used, and thus only needs kernel support, if there are pods.
+    fn write_with(&mut self, pods: &BTreeSet<IpAddr>, queue: &Expr) -> netlink::Result<()> {
+        let has_pods = !pods.is_empty();
+        let rules = self.rules(has_pods.then_some(queue));
+        self.writer
+            .write(&has_pods, [pods.clone()], |transaction| {
+                // The size leaves room for expired elements, which count until the kernel collects
+                // them.
                 transaction.add_dynamic_set(&DynamicSet {
-                    name: rate_set(family),
-                    key,
-                    size: MAX_PODS,
-                    timeout: Some(Duration::from_secs(10)),
+                    name: LEASE,
+                    key: Type::Number,
+                    size: 16,
+                    timeout: Some(LEASE_TIME),
                 });
-            }
-            for (name, hook) in [
-                (ANSWERS, None),
-                (TO_PODS, None),
-                (POSTROUTING, Some(Hook::LAST_POSTROUTING)),
-            ] {
-                transaction.add_chain(&Chain { name, hook });
-            }
-            for (chain, rule) in rules {
-                transaction.add_rule(chain, rule, None);
-            }
-            change_addresses(transaction, Operation::Add, pod_set, pods);
-        })
+                for family in IpFamily::ALL {
+                    let key = Type::address(family);
+                    transaction.add_set(PODS.name(family), key);
+                    transaction.add_dynamic_set(&DynamicSet {
+                        name: RATES.name(family),
+                        key,
+                        size: MAX_PODS,
+                        timeout: Some(Duration::from_secs(10)),
+                    });
+                }
+                for (name, hook) in [
+                    (ANSWERS, None),
+                    (TO_PODS, None),
+                    (POSTROUTING, Some(Hook::LAST_POSTROUTING)),
+                ] {
+                    transaction.add_chain(&Chain { name, hook });
+                }
+                for (chain, rule) in &rules {
+                    transaction.add_rule(chain, rule.clone(), None);
+                }
+            })?;
+        Ok(())
     }
 
     /// All rules in their order, each with its chain. Without `queue`, no answer is held.
@@ -191,7 +174,7 @@ impl AnswerTable {
         ];
         for family in IpFamily::ALL {
             let to_selected =
-                || Concatenation::new(family, &[KeyPart::Destination]).in_set(pod_set(family));
+                || Concatenation::new(family, &[KeyPart::Destination]).in_set(PODS.name(family));
             // The rate limit applies to all answers that the daemon reads.
             let read = if self.has_history {
                 Expr::default()
@@ -199,7 +182,7 @@ impl AnswerTable {
                 to_selected()
             };
             let flood = read.then(Expr::destination_over_rate(
-                rate_set(family),
+                RATES.name(family),
                 family,
                 RATE,
                 BURST,
@@ -216,13 +199,4 @@ impl AnswerTable {
 
         rules
     }
-}
-
-/// Names the set of the pods whose DNS answers are held in the kernel's queue.
-fn pod_set(family: IpFamily) -> &'static str {
-    family.choose("pods4", "pods6")
-}
-
-fn rate_set(family: IpFamily) -> &'static str {
-    family.choose("rates4", "rates6")
 }
