@@ -1,7 +1,7 @@
 //! Controls the `trusted_networks` setting in the lab. Most fabrics have public addresses, which
 //! Heddle would encrypt, but many kernels lack WireGuard. So by default, an environment variable
-//! makes Heddle trust all addresses. We use a variable because the previous release ignores it,
-//! whereas the same key in `heddle.toml` would be rejected.
+//! makes Heddle trust all addresses. We use a variable because it also applies to a `heddle.toml`
+//! that a command writes, or that comes from a recording.
 
 pub const VARIABLE: &str = "HEDDLE_TRUSTED_NETWORKS";
 /// The value of [`VARIABLE`] in the lab.

@@ -376,8 +376,7 @@ fn values_for_services_reach_the_daemon_and_the_controller() -> Result {
     Ok(())
 }
 
-/// "off" and "preferred" are passed on unchanged, because daemons of the previous release cannot
-/// read "auto".
+/// "off" and "preferred" are passed on unchanged, because the daemon converts them.
 fn encryption_values_reach_the_daemon() -> Result {
     for (options, expected) in [
         ("--set config.encryption=null", None),

@@ -71,13 +71,9 @@ fn run_daemon(member: &mut Member) -> Result {
     let block = "nft add element inet heddle blocked4 '{ 10.32.1.6 timeout 1h }'
                  nft add element inet heddle blocked6 '{ fd32:0:0:1::6 timeout 1h }'";
     sh(member.node.space(), block)?;
-    // Disable the `leaving` chain. The previous release doesn't have it, and it would drop some
-    // packets before they reach the guards that we are comparing.
-    sh(
-        member.node.space(),
-        "nft flush chain inet heddle leaving 2>/dev/null || true",
-    )
-    .map(drop)
+    // Disable the `leaving` chain, which would drop some packets before they reach the guards that
+    // we are comparing.
+    sh(member.node.space(), "nft flush chain inet heddle leaving").map(drop)
 }
 
 fn compare(config: &str, counters: &[Counter], write_rules: fn(&mut Member) -> Result) -> Result {

@@ -8,20 +8,16 @@ use lab::inspect::{ruleset, sh};
 use lab::probe::{Capture, TcpEcho, UdpEcho, exchange_datagram, ping};
 use lab::{Result, wait};
 
-use super::{start_previous, upgrade};
 use crate::host::access::expect_closed;
-use crate::host::{single_node, single_node_with_names};
+use crate::host::{single_node, single_node_with_names, start};
 use crate::networks::cluster;
 use crate::networks::containers::{Containers, SILENCE};
 
-/// Covers containers that were started under the previous release, as well as new ones.
 pub fn idle_containers_are_not_overheard() -> Result {
     let mut cluster = single_node("source_exemptions = [{macs = true}]")?;
-    start_previous(&mut cluster)?;
-    let member = &mut cluster.members[0];
-    let mut pods = vec![member.add_pod("old1")?, member.add_pod("old2")?];
-    upgrade(member, "")?;
-    pods.extend([member.add_pod("new1")?, member.add_pod("new2")?]);
+    start(&mut cluster)?;
+    let member = &cluster.members[0];
+    let mut pods = vec![member.add_pod("first")?, member.add_pod("second")?];
     const MAC: &str = "02:00:00:00:00:07";
     let guest =
         member.add_pod_with_args("guest", &format!("IgnoreUnknown=1;ALLOWED_SOURCES={MAC}"))?;
@@ -120,16 +116,14 @@ pub fn disconnection_needs_no_daemon() -> Result {
     all.expect_matrix()
 }
 
-pub fn address_opens_again_when_the_client_joins_its_network() -> Result {
+pub fn address_opens_when_the_client_joins_its_network() -> Result {
     let mut cluster = single_node_with_names()?;
-    start_previous(&mut cluster)?;
-    let (member, mut all) = (&mut cluster.members[0], Containers::default());
+    start(&mut cluster)?;
+    let (member, mut all) = (&cluster.members[0], Containers::default());
     for (name, network) in [("app", "back"), ("app", "front"), ("proxy", "front")] {
         all.connect(member, name, network)?;
     }
     let address = all["app"].ipv4();
-    ping(all["proxy"].space(), address)?;
-    upgrade(member, "")?;
     all.wait_for_matrix()?;
     ensure!(!is_pinged(all["proxy"].space(), address));
     all.connect(member, "proxy", "back")?;

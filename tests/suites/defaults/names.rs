@@ -2,19 +2,13 @@
 
 use lab::Result;
 
-use super::{start_previous, upgrade};
-use crate::host::single_node_with_names;
+use crate::host::{single_node_with_names, start};
 use crate::networks::containers::Containers;
 
 pub fn short_names_stay_in_their_nomad_namespace() -> Result {
     let mut cluster = single_node_with_names()?;
-    start_previous(&mut cluster)?;
-    let (member, mut all) = (&mut cluster.members[0], Containers::default());
-    // Start a job under the previous release, which let jobs resolve the short names of other
-    // namespaces.
-    let args = ";K8S_POD_NAME=*;NOMAD_JOB_ID=report;NOMAD_NAMESPACE=tools";
-    all.connect_with(member, "tools-report", "heddle", args, "{}")?;
-    upgrade(member, "")?;
+    start(&mut cluster)?;
+    let (member, mut all) = (&cluster.members[0], Containers::default());
     for namespace in ["default", "prod", "staging"] {
         for job in ["app", "db"] {
             // Override `K8S_POD_NAME` with an invalid DNS name, so that the container's only names
@@ -29,7 +23,6 @@ pub fn short_names_stay_in_their_nomad_namespace() -> Result {
         ("prod-app", "db.heddle.internal", "prod-db"),
         ("default-app", "db", "default-db"),
         ("cache", "db", "default-db"),
-        ("tools-report", "db.prod.heddle.internal", "prod-db"),
         ("staging-app", "cache.heddle.internal", "cache"),
         ("staging-app", "db.prod.heddle.internal", "prod-db"),
         ("staging-app", "db.default.heddle.internal", "default-db"),
@@ -43,22 +36,20 @@ pub fn short_names_stay_in_their_nomad_namespace() -> Result {
     Ok(())
 }
 
-/// A name that is added for a container disappears with that container. There are two exceptions: a
-/// name that was added for an IP address, and a name that the previous release stored.
+/// A name that is added for a container disappears with that container. One that is added for an
+/// IP address stays.
 pub fn name_for_a_container_ends_with_it() -> Result {
     let mut cluster = single_node_with_names()?;
-    start_previous(&mut cluster)?;
+    start(&mut cluster)?;
     let (member, mut all) = (&mut cluster.members[0], Containers::default());
     all.connect(member, "client", "heddle")?;
     all.connect(member, "db", "heddle")?;
     let address = all["db"].ipv4();
     all["client"].wait_for_answer("db", &[address])?;
-    member.heddle("names add billing db").ok()?;
-    upgrade(member, "")?;
-    all["client"].wait_for_answer("billing", &[address])?;
     let added = member.heddle("names add billing db").output()?;
     let has_hint = added.stderr.contains("--network-alias");
     assert!(added.status.success() && has_hint, "{}", added.stderr);
+    all["client"].wait_for_answer("billing", &[address])?;
     member.heddle(&format!("names add fixed {address}")).ok()?;
 
     member.stop(true)?;

@@ -1,6 +1,5 @@
 //! Checks who can reach the containers by default, and over which path.
 
-use std::net::{SocketAddr, TcpStream};
 use std::thread;
 use std::time::Duration;
 
@@ -9,33 +8,17 @@ use lab::inspect::sh;
 use lab::overlay::{Cluster, NODES};
 use lab::probe::{LossMeter, UdpEcho};
 use lab::{Result, wait};
-use serde_json::{Value, json};
 
-use super::{start_previous, upgrade};
+use super::restart;
 use crate::host::access::{expect_closed, expect_open, routed_server};
-use crate::host::single_node;
-use lab::releases::Programs;
+use crate::host::{single_node, start};
 
-pub fn outsiders_are_announced_refused_and_admitted_again() -> Result {
+pub fn outsiders_are_refused_until_they_are_listed() -> Result {
     for config in ["", "direct_access = []\nrouting = \"native\""] {
         let mut cluster = single_node(config)?;
-        start_previous(&mut cluster)?;
+        start(&mut cluster)?;
         let (web, _server) = routed_server(&cluster)?;
         let (outsider, member) = (cluster.fabric.space(), &mut cluster.members[0]);
-        let server = SocketAddr::new(web.addresses[0], 80);
-        Programs::current()?.install(member)?;
-        let clients = || -> Result<Value> {
-            let facts: Value = serde_json::from_str(&member.heddle("facts --json").ok()?)?;
-            Ok(facts["daemon"]["unlisted_clients"].clone())
-        };
-        let _own = member.node.run(|| TcpStream::connect(server))?;
-        assert_eq!(clients()?, json!([]));
-        let _open = outsider.run(|| TcpStream::connect(server))?;
-        assert_eq!(clients()?, json!(["192.0.1.1"]));
-        let warning = member.heddle("config check").output()?.stderr;
-        ensure!(warning.contains("connections from 192.0.1.1"), "{warning}");
-
-        upgrade(member, "")?;
         for &address in &web.addresses {
             expect_closed(outsider, (address, 80))?;
         }
@@ -45,7 +28,7 @@ pub fn outsiders_are_announced_refused_and_admitted_again() -> Result {
             Ok(())
         })?;
 
-        upgrade(
+        restart(
             member,
             r#"/^direct_access/d; $a direct_access = ["0.0.0.0/0", "::/0"]"#,
         )?;
@@ -56,20 +39,14 @@ pub fn outsiders_are_announced_refused_and_admitted_again() -> Result {
     Ok(())
 }
 
-/// The path to the peer must stay VXLAN after the upgrade, after a restart, and after the kernel's
-/// state is lost, as it would be in a reboot.
+/// The path to the peer must stay VXLAN after a restart, and after the kernel's state is lost, as
+/// it would be in a reboot.
 pub fn filtered_direct_path_is_not_tried_again() -> Result {
     let mut cluster = Cluster::new("membership = \"static\"")?;
     cluster.members.truncate(2);
     cluster.write_nodes(&NODES[..2])?;
-    sh(
-        cluster.fabric.space(),
-        "nft add table bridge cloud
-         nft 'add chain bridge cloud ports { type filter hook forward priority 0; }'
-         nft add rule bridge cloud ports ip saddr 10.32.0.0/16 drop
-         nft add rule bridge cloud ports ip6 saddr fd32::/48 drop",
-    )?;
-    start_previous(&mut cluster)?;
+    filter_direct_paths(&cluster)?;
+    start(&mut cluster)?;
     for (member, peer) in cluster.members.iter().zip(["n2", "n1"]) {
         member.wait_for("VXLAN", |status| status["peers"][peer]["path"] == "vxlan")?;
     }
@@ -77,10 +54,8 @@ pub fn filtered_direct_path_is_not_tried_again() -> Result {
     let echo = UdpEcho::start(pods[1].pod.space(), (pods[1].addresses[0], 0).into())?;
     let meter = LossMeter::start(pods[0].pod.space(), echo.address())?;
     let member = &mut cluster.members[0];
-    for _ in 0..2 {
-        upgrade(member, "")?;
-        thread::sleep(Duration::from_secs(1));
-    }
+    restart(member, "")?;
+    thread::sleep(Duration::from_secs(1));
     let lost = meter.stop()?.lost;
     ensure!(lost.is_empty(), "{} datagrams were lost", lost.len());
 
@@ -90,6 +65,15 @@ pub fn filtered_direct_path_is_not_tried_again() -> Result {
     let status = member.wait_for("a path", |status| status["peers"]["n2"]["path"].is_string())?;
     assert_eq!(status["peers"]["n2"]["path"], "vxlan");
     Ok(())
+}
+
+/// Makes the switches drop packets with pod addresses, as the networks of clouds do.
+pub fn filter_direct_paths(cluster: &Cluster) -> Result {
+    let script = "nft add table bridge cloud
+         nft 'add chain bridge cloud ports { type filter hook forward priority 0; }'
+         nft add rule bridge cloud ports ip saddr 10.32.0.0/16 drop
+         nft add rule bridge cloud ports ip6 saddr fd32::/48 drop";
+    sh(cluster.fabric.space(), script).map(drop)
 }
 
 pub fn static_cluster_needs_no_cluster_cidrs() -> Result {

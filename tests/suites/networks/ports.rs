@@ -41,26 +41,25 @@ struct Placement {
 
 pub fn random_lists_give_the_expected_connectivity() -> Result {
     let cluster = cluster("")?;
-    (1..5).try_for_each(|seed| compare(&cluster, seed, false))
+    (1..5).try_for_each(|seed| compare(&cluster, seed))
 }
 
 pub fn lists_hold_beside_the_previous_release() -> Result {
     let cluster = Cluster::new(&gossip_config(&["192.0.1.11"], "names = true"))?;
     Programs::of_release(releases::PREVIOUS)?.install(&cluster.members[2])?;
     let cluster = started(cluster)?;
-    (5..8).try_for_each(|seed| compare(&cluster, seed, true))
+    (5..8).try_for_each(|seed| compare(&cluster, seed))
 }
 
-fn compare(cluster: &Cluster, seed: u64, is_third_old: bool) -> Result {
+fn compare(cluster: &Cluster, seed: u64) -> Result {
     let mut hasher = DefaultHasher::new();
     let mut choose = |count: usize| {
         seed.hash(&mut hasher);
         hasher.finish() as usize % count
     };
-    // The port lists, indexed by host and network. The default network has no list, and neither do
-    // the networks of a host that runs the previous release.
+    // The port lists, indexed by host and network. The default network has no list.
     let mut lists = [[LISTS[0]; 3]; 3];
-    for of_host in &mut lists[..if is_third_old { 2 } else { 3 }] {
+    for of_host in &mut lists {
         of_host[1..].fill_with(|| LISTS[choose(LISTS.len())]);
     }
     let value = |host: usize, it: usize| format!("{}{}", NETWORKS[it], lists[host][it].0);
@@ -69,9 +68,6 @@ fn compare(cluster: &Cluster, seed: u64, is_third_old: bool) -> Result {
         let (name, host) = (format!("s{seed}c{number}"), number % 3);
         let mut networks = vec![1 + choose(2), choose(3)];
         networks.dedup();
-        // In the previous release, each of a container's addresses is reachable from all of its
-        // networks. So the containers on a host with that release get only one network.
-        networks.truncate(if is_third_old && host == 2 { 1 } else { 2 });
         for network in &networks {
             all.connect(&cluster.members[host], &name, &value(host, *network))?;
         }
