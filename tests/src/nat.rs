@@ -65,9 +65,7 @@ impl Site {
                 format!("snat to ip saddr map {{ {a} : {first}, {b} : {second} }}"),
             ),
             Nat::Forwarded => (
-                format!(
-                    "meta l4proto {{ tcp, udp }} th dport {{ 7946, 7950, 7951, 8472 }} dnat to {a}"
-                ),
+                format!("meta l4proto {{ tcp, udp }} th dport {{ 7946, 7950, 8472 }} dnat to {a}"),
                 "masquerade".into(),
             ),
             Nat::Preserving => ("accept".into(), "masquerade".into()),

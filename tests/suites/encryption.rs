@@ -46,7 +46,7 @@ pub fn cases() -> Vec<Case> {
         faults::stopped_daemon_sends_no_clear_packets,
         faults::lost_key_is_replaced,
         faults::crossed_handshakes_are_repeated: [Need::Qdisc("netem")],
-        faults::nodes_without_a_key_are_not_reached: [Need::Release(PREVIOUS)],
+        faults::nodes_without_a_key_are_not_reached,
         faults::held_port_interrupts_nothing,
         faults::pods_cannot_send_to_the_port,
         changes::encryption_is_enabled_without_loss,
@@ -57,7 +57,7 @@ pub fn cases() -> Vec<Case> {
         rotation::key_stays_unless_all_connected_peers_can_learn_it,
         rotation::only_old_keys_are_replaced_automatically,
         rotation::daemon_is_killed_during_a_rotation,
-        rotation::keys_are_replaced_beside_the_previous_release: [Need::Release(lab::releases::PREVIOUS)],
+        rotation::keys_are_replaced_beside_the_previous_release: [Need::Release(PREVIOUS)],
         kubernetes::annotations_publish_the_keys,
     ]
 }

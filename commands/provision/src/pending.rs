@@ -45,7 +45,7 @@ fn cause(own: &str, peer: &str, step: PendingEncryption) -> String {
             format!("{own} runs no WireGuard: run `sudo heddle doctor` on it")
         }
         PendingEncryption::PeerKey => format!(
-            "{peer} has no WireGuard key: list that host too so that it is upgraded, or run `sudo heddle doctor` on it"
+            "{peer} has no WireGuard key: run `sudo heddle doctor` on it"
         ),
         PendingEncryption::Handshake => {
             "no handshake succeeds: allow the UDP port `wireguard_port` (7950 by default) between the hosts".to_owned()

@@ -14,7 +14,7 @@ use node_api::state_files::WIREGUARD_IN_USE;
 
 use super::forgery::{KINDS, count_admitted};
 use super::witness::{Chatter, plain_packets};
-use super::{LAB_RANGES, wait_for_paths};
+use super::{LAB_RANGES, NO_TUNNELS, edit_config, wait_for_paths};
 use lab::releases::Programs;
 
 /// n1's path to each peer in an unencrypted cluster.
@@ -71,13 +71,19 @@ pub fn untrusted_peers_without_keys_have_no_path() -> Result {
     Ok(())
 }
 
-/// All three nodes start on the previous release, and only n1 is upgraded.
-pub fn previous_pairs_outlast_a_reboot_but_not_a_move() -> Result {
+/// All three nodes start on the previous release, and trust all addresses. Then n1 stops trusting
+/// them, but cannot start WireGuard. Only n1 is upgraded.
+pub fn pending_pairs_outlast_an_upgrade_and_a_reboot_but_not_a_move() -> Result {
     let fabric = Fabric::new()?;
     let mut hosts = previous_hosts(&fabric)?;
     let pods = hosts.iter().map(|host| host.member()?.add_pod("pod"));
     let mut pods = pods.collect::<Result<Vec<_>>>()?;
     let n1 = &mut hosts[0];
+    n1.stop(false)?;
+    edit_config(n1.member()?, "/^trusted_networks/d; /^wireguard_port/d")?;
+    edit_config(n1.member()?, &format!("1i {NO_TUNNELS}"))?;
+    n1.member_mut()?.start()?;
+    expect_pending_pairs(n1, &pods)?;
     // The first round is the upgrade, and the second a restart after a kill.
     for is_killed in [false, true] {
         n1.stop(is_killed)?;
@@ -117,7 +123,7 @@ fn previous_hosts(fabric: &Fabric) -> Result<Vec<Machine>> {
         Programs::of_release(PREVIOUS)?.install(member)?;
         match hosts.first() {
             Some(first) => drop(member.join(first.member()?)?),
-            None => member.init(LAB_RANGES)?,
+            None => member.init(&format!("{LAB_RANGES} --trusted-network 0.0.0.0/0,::/0"))?,
         }
         hosts.push(host);
     }

@@ -1,65 +1,15 @@
-//! Upgrades a cluster with public addresses from the previous release. n1 and n2 route directly to
-//! each other, and reach n3 through VXLAN.
+//! Upgrades a cluster with public addresses from the previous release, and returns to it.
 use anyhow::ensure;
-use lab::inspect::sh;
-use lab::overlay::{Cluster, Member, Placed, gossip_config, ping_all};
+use lab::overlay::{Cluster, gossip_config};
 use lab::probe::Capture;
-use lab::releases::PREVIOUS;
-use lab::{Result, Trust, wait};
+use lab::releases::{PREVIOUS, Programs};
+use lab::{Result, Trust};
 
-use super::forgery::count_admitted;
-use super::wait_for_paths;
-use super::witness::{Chatter, plain_packets};
+use super::witness::plain_packets;
 use crate::encryption::changes::Traffic;
 use crate::encryption::wait_for_path;
-use lab::releases::Programs;
 
-/// A stateful firewall like ufw, which lets only replies reach the WireGuard port. The counter
-/// proves that the rule sees packets.
-const FIREWALL: &str = "nft -f - <<END
-table inet firewall {
-    chain input {
-        type filter hook input priority filter
-        ct state established,related accept
-        udp dport 7950 counter drop
-    }
-}
-END";
-
-pub fn ends_encrypted_and_has_a_way_back() -> Result {
-    let (mut cluster, pods) = previous_cluster()?;
-    upgrade(&mut cluster, &pods)?;
-    expect_no_return(&mut cluster, &pods)?;
-
-    let old = Programs::of_release(PREVIOUS)?;
-    let capture = Capture::start(cluster.fabric.space(), None)?;
-    let traffic = Traffic::start(&pods, 0)?;
-    for member in &mut cluster.members {
-        member.heddle("config set encryption preferred").ok()?;
-        restart_with(member, &old)?;
-        wait_for_path(member, true)?;
-    }
-    traffic.expect_no_loss("the way back")?;
-    let leaked = plain_packets(capture)?;
-    ensure!(leaked.is_empty(), "on the way back: {leaked:?}");
-    Ok(())
-}
-
-pub fn passes_stateful_firewalls() -> Result {
-    let (mut cluster, pods) = previous_cluster()?;
-    for member in &cluster.members {
-        sh(member.node.space(), FIREWALL)?;
-    }
-    upgrade(&mut cluster, &pods)?;
-    let mut rules = String::new();
-    for member in &cluster.members {
-        rules += &sh(member.node.space(), "nft list table inet firewall")?;
-    }
-    ensure!(rules.matches("counter packets 0 ").count() < 3, "{rules}");
-    Ok(())
-}
-
-fn previous_cluster() -> Result<(Cluster, Vec<Placed>)> {
+pub fn stays_encrypted_and_has_a_way_back() -> Result {
     let old = Programs::of_release(PREVIOUS)?;
     let mut cluster = Cluster::new(&gossip_config(&["192.0.1.11"], ""))?;
     for member in &cluster.members {
@@ -68,70 +18,21 @@ fn previous_cluster() -> Result<(Cluster, Vec<Placed>)> {
     }
     cluster.start()?;
     cluster.ready()?;
-    wait_for_paths(&cluster.members[0], &[("n2", "direct"), ("n3", "vxlan")])?;
     let pods = cluster.pods()?;
-    Ok((cluster, pods))
-}
 
-/// Upgrades the hosts one by one under traffic, and expects no loss.
-fn upgrade(cluster: &mut Cluster, pods: &[Placed]) -> Result {
-    let current = Programs::current()?;
-    let traffic = Traffic::start(pods, 2)?;
-    for member in &mut cluster.members {
-        restart_with(member, &current)?;
-        member.wait_ready(2)?;
-    }
-    wait_until_closed(cluster, pods)?;
     let capture = Capture::start(cluster.fabric.space(), None)?;
-    ping_all(pods)?;
-    let leaked = plain_packets(capture)?;
-    ensure!(leaked.is_empty(), "after the upgrade: {leaked:?}");
-    traffic.expect_no_loss("the upgrade")
-}
-
-/// Waits until all pairs are encrypted, and n1 has stopped admitting plain packets.
-fn wait_until_closed(cluster: &Cluster, pods: &[Placed]) -> Result {
-    for member in &cluster.members {
-        wait_for_path(member, true)?;
-    }
-    wait::until(wait::TIMEOUT, "end of the handover", || {
-        for peer in &pods[1..] {
-            let admitted = count_admitted(&cluster.fabric, peer, &pods[0])?;
-            ensure!(admitted == 0, "{admitted} plain packets are admitted");
+    let traffic = Traffic::start(&pods, 0)?;
+    for programs in [Programs::current()?, old] {
+        for member in &mut cluster.members {
+            member.stop(false)?;
+            programs.install(member)?;
+            member.start()?;
+            member.wait_ready(2)?;
+            wait_for_path(member, true)?;
         }
-        Ok(())
-    })
-}
-
-/// Checks that a pair of nodes never falls back to plain packets once it has been encrypted. n3 is
-/// downgraded without first setting `encryption = "preferred"`, so it has no key. Then n1's
-/// WireGuard device is deleted, which erases the record of its handshakes, and n1 restarts.
-fn expect_no_return(cluster: &mut Cluster, pods: &[Placed]) -> Result {
-    let n1 = pods[0].pod.node().space();
-    let capture = Capture::start(cluster.fabric.space(), Some("n1"))?;
-    Chatter::new([pods[0].pod.space(), n1], &pods[2].addresses)?.during(|| {
-        restart_with(&mut cluster.members[2], &Programs::of_release(PREVIOUS)?)?;
-        let member = &mut cluster.members[0];
-        member.wait_for("n3 without a path", |status| {
-            status["peers"]["n3"]["path"] == "none"
-        })?;
-        member.stop(true)?;
-        sh(n1, "ip link delete wg.heddle")?;
-        member.start()?;
-        wait_for_paths(member, &[("n2", "wireguard")])
-    })?;
-    let mut leaked = plain_packets(capture)?;
-    leaked.retain(|(_, to)| pods[2].addresses.contains(to));
-    ensure!(leaked.is_empty(), "the pair has returned: {leaked:?}");
-    let admitted = count_admitted(&cluster.fabric, &pods[2], &pods[0])?;
-    ensure!(admitted == 0, "n1 admits {admitted} plain packets again");
-
-    restart_with(&mut cluster.members[2], &Programs::current()?)?;
-    wait_until_closed(cluster, pods)
-}
-
-fn restart_with(member: &mut Member, programs: &Programs) -> Result {
-    member.stop(false)?;
-    programs.install(member)?;
-    member.start()
+    }
+    traffic.expect_no_loss("the upgrade and the way back")?;
+    let leaked = plain_packets(capture)?;
+    ensure!(leaked.is_empty(), "plain packets: {leaked:?}");
+    Ok(())
 }

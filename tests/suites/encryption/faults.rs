@@ -8,15 +8,15 @@ use lab::failure::{Failure, ensure_fails};
 use lab::inspect::sh;
 use lab::overlay::{CLUSTER, Cluster, Placed, REPAIR_TIMEOUT, gossip_config};
 use lab::probe::{Capture, LossMeter, UdpEcho, exchange_datagram, ping_within};
-use lab::releases::PREVIOUS;
 use lab::{Result, wait};
 use node_host::tables::ENCRYPTION_TABLE;
 
+use crate::auto_encryption::forgery::count_admitted;
+use crate::auto_encryption::{NO_TUNNELS, edit_config};
 use crate::encryption::{
     KEY_FILE, clear_packets, cluster, expect_encrypted, public_key, wait_for_log,
 };
 use crate::overlay::guards::ports::expect_dropped;
-use lab::releases::Programs;
 
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
 /// The interval between the datagrams of each pair of pods.
@@ -145,19 +145,15 @@ fn lose_key(mut cluster: Cluster) -> Result {
     Ok(())
 }
 
-/// The third node runs the previous release without encryption. The other nodes must send nothing
-/// to its pods, and must drop its packets.
+/// The third node cannot start WireGuard. The other nodes must send nothing to its pods, and must
+/// drop plain packets in its name.
 pub fn nodes_without_a_key_are_not_reached() -> Result {
     let mut cluster = Cluster::new(&gossip_config(
         &["192.0.1.11"],
         "encryption = \"required\"\n",
     ))?;
     let n3 = &cluster.members[2];
-    Programs::of_release(PREVIOUS)?.install(n3)?;
-    sh(
-        n3.node.space(),
-        "sed -i /^encryption/d /etc/heddle/heddle.toml",
-    )?;
+    edit_config(n3, &format!("s/^encryption.*/{NO_TUNNELS}/"))?;
     cluster.start()?;
     for member in &cluster.members[..2] {
         member.wait_for("the peer without a key", |status| {
@@ -169,7 +165,7 @@ pub fn nodes_without_a_key_are_not_reached() -> Result {
     cluster.members[2].wait_for("a conflist", |status| status["conflist"].is_string())?;
     let pods = cluster.pods()?;
     let capture = Capture::start(cluster.fabric.space(), None)?;
-    for (from, to) in [(0, 2), (1, 2), (2, 0), (2, 1)] {
+    for (from, to) in [(0, 2), (1, 2)] {
         for address in &pods[to].addresses {
             let echo = ping_within(pods[from].pod.space(), *address, PING_TIMEOUT);
             ensure_fails(echo, Failure::TimedOut)
@@ -192,6 +188,8 @@ pub fn nodes_without_a_key_are_not_reached() -> Result {
         leaked.map(ToString::to_string).unwrap_or_default()
     );
 
+    let admitted = count_admitted(&cluster.fabric, &pods[2], &pods[0])?;
+    ensure!(admitted == 0, "n1 admits {admitted} plain packets");
     let findings = cluster.members[0].heddle("doctor --json").output()?.stdout;
     ensure!(
         findings.contains("unencrypted packets were dropped"),
@@ -213,14 +211,8 @@ pub fn nodes_without_a_key_are_not_reached() -> Result {
         ("nft delete table inet heddle_encryption", true),
     ] {
         sh(&node, command)?;
-        let capture = Capture::start(pods[0].pod.space(), None)?;
-        let echo = ping_within(pods[2].pod.space(), pods[0].addresses[0], PING_TIMEOUT);
-        ensure_fails(echo, Failure::TimedOut).context("n3 reaches a pod on n1")?;
-        let sender = pods[2].addresses[0];
-        let packets = capture.stop()?;
-        let mut sources = packets.iter().filter_map(|packet| packet.ips);
-        let has_arrived = sources.any(|(from, _)| from == sender);
-        ensure!(has_arrived == is_reached, "after {command}: {packets:?}");
+        let admitted = count_admitted(&cluster.fabric, &pods[2], &pods[0])?;
+        ensure!((admitted > 0) == is_reached, "after {command}: {admitted}");
     }
     Ok(())
 }

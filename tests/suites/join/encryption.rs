@@ -54,8 +54,8 @@ pub fn former_values_say_what_they_mean() -> Result {
     ensure!(output.contains("still encrypted outside"), "{output}");
     let output = set("encryption preferred")?;
     ensure!(output.contains("all traffic between nodes"), "{output}");
-    // The file must still have "preferred" and must not have `trusted_networks`, so that the
-    // previous release can read it.
+    // The file must still have "preferred" and must not have `trusted_networks`, which would
+    // override it.
     let file = config(&host)?;
     ensure!(
         file.contains("\nencryption = \"preferred\"\n") && !file.contains("\ntrusted_networks"),

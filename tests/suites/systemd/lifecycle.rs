@@ -140,12 +140,12 @@ pub fn unsupported_release_is_upgraded_only_without_containers() -> Result {
     host.sh("/root/old/heddle init
         ip netns add web; heddle cnitool add heddle /run/netns/web
         rm /usr/local/bin/heddle")?;
-    host.write("/usr/local/bin/heddle", "#!/bin/sh\necho heddle 0.0.9\n")?;
+    host.write("/usr/local/bin/heddle", "#!/bin/sh\necho heddle 0.6.0\n")?;
     host.sh("chmod +x /usr/local/bin/heddle")?;
     let before = host.sh(INVOCATIONS)?;
     for arguments in ["upgrade", "upgrade --force", "install --daemon", "init"] {
         let command = format!("/root/new/heddle {arguments}");
-        expect_refusal(&host, &command, "has Heddle 0.0.9 and running containers")?;
+        expect_refusal(&host, &command, "has Heddle 0.6.0 and running containers")?;
     }
     host.sh(&format!(
         "cmp /root/old/heddle-cni {PLUGINS}; test ! -e {BASELINE}"

@@ -1,6 +1,6 @@
 //! Checks that Heddle's rules in ufw and firewalld admit no more traffic than `direct_access`
 //! allows. The rules can become outdated, because the daemon does not update them: only commands
-//! such as `heddle init`, `upgrade` and `config set` do.
+//! such as `heddle init` and `config set` do.
 
 use std::path::Path;
 

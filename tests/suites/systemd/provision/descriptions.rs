@@ -201,7 +201,10 @@ pub fn running_cluster_is_encrypted_without_loss() -> Result {
     for host in &site.hosts {
         host.sh("heddle peers | grep wireguard; test $(heddle config get encryption) = required")?;
     }
-    site.expect(&format!("--encrypt {line}"), &["unchanged"; 2])
+    for host in &site.hosts {
+        assert_eq!(host.sh("heddle config get trusted_networks")?.trim(), "[]");
+    }
+    site.expect("--encrypt host1 host2", &["unchanged"; 2])
 }
 
 /// Installs podman 5 beside Docker.

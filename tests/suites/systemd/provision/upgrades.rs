@@ -89,7 +89,7 @@ pub fn crashing_build_is_rolled_back_or_replaced() -> Result {
         .sh("cd /home/ops; cp -r dist bad; echo bad >>bad/heddle")?;
     let installed = "sha256sum /usr/local/bin/heddle /opt/cni/bin/heddle-cni /etc/heddle/heddle.toml \
         /etc/systemd/system/heddle*.service /proc/$(systemctl show --value -p MainPID heddle)/exe | cut -c -64";
-    // The first round rolls back to the previous release, which rejects `trusted_networks`.
+    // The first round rolls back to the previous release.
     for (drop_in, cause) in CRASHES {
         first.write(DROP_IN, drop_in)?;
         let (before, others) = (first.sh(installed)?, site.states()?.split_off(1));
@@ -134,15 +134,6 @@ pub fn hosts_return_to_the_previous_release() -> Result {
         site.refusal("--binaries old host1 host2")?
             .contains("--downgrade")
     );
-    site.hosts[0].sh("docker network rm pg")?;
-    let refusal = site.refusal(downgrade)?;
-    assert!(
-        refusal.contains("host2: cannot downgrade: the network pg"),
-        "{refusal}"
-    );
-    site.hosts[1].sh("docker network rm pg; heddle config set disabled_guards default_route")?;
-    assert!(site.refusal(downgrade)?.contains("disabled_guards"));
-    site.hosts[1].sh("heddle config unset disabled_guards")?;
 
     let traffic = Traffic::start(&site)?;
     let only_this_release = format!(
@@ -163,7 +154,7 @@ pub fn hosts_return_to_the_previous_release() -> Result {
                 .sh("heddle version")?
                 .contains(env!("CARGO_PKG_VERSION"))
         );
-        host.sh("docker run --rm --network back busybox sh -c :")?;
+        host.sh("for name in back pg; do docker run --rm --network $name busybox sh -c :; done")?;
     }
     site.expect("host1 host2", &["upgraded"; 2])?;
     traffic.expect_no_loss()
@@ -234,15 +225,16 @@ pub fn host_without_peers_stops_each_run() -> Result {
 pub fn public_hosts_need_tunnels_or_trusted_networks() -> Result {
     let mut site = Site::new(2)?;
     site.make_public()?;
-    create_previous_cluster(&site, "--multicast")?;
+    create_previous_cluster(&site, "--multicast --trusted-network 192.0.0.0/8")?;
     let first = &site.hosts[0];
     Programs::current()?.copy_to(first, "/root/new")?;
     let before = site.states()?;
     let mut upgrade = first.command("/root/new/heddle")?;
-    let local = upgrade.arg("upgrade").output()?.stderr;
+    let private = "--trusted-network=10.0.0.0/8";
+    let local = upgrade.args(["upgrade", private]).output()?.stderr;
     assert_eq!(site.states()?, before);
-    for refusal in [local, site.refusal("host1 host2")?] {
-        for part in ["192.0.1.11", "multicast", "--trusted-network CIDR"] {
+    for refusal in [local, site.refusal(&format!("{private} host1 host2"))?] {
+        for part in ["192.0.1.11", "multicast"] {
             assert!(refusal.contains(part), "{refusal}");
         }
     }
@@ -263,8 +255,7 @@ pub fn public_hosts_need_tunnels_or_trusted_networks() -> Result {
     expect_local_obstacles(first)
 }
 
-/// Checks that `heddle facts` lists the obstacles to starting WireGuard. On a kernel with
-/// WireGuard, `heddle upgrade` would report the same obstacles.
+/// Checks that `heddle facts` lists the obstacles to starting WireGuard.
 fn expect_local_obstacles(host: &Machine) -> Result {
     let obstacle = || -> Result<String> {
         let facts: Value = serde_json::from_str(&host.sh("heddle facts --json")?)?;
