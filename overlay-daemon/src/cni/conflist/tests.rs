@@ -8,7 +8,7 @@ use super::*;
 /// The directory with the files that were recorded from an earlier release.
 const RELEASE: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
-    "/../tests/fixtures/releases/d0feab5c"
+    "/../tests/fixtures/releases/32304a35"
 );
 
 fn networks(cidrs: &[&str]) -> Vec<IpNetwork> {
