@@ -107,7 +107,8 @@ pub enum MembershipState {
     /// The host was admitted, but has no subnet yet.
     Joining,
     /// The host is a node of the cluster.
-    Member,
+    #[serde(rename = "member")]
+    Joined,
     /// The host has lost its state, and has not obtained a subnet again.
     Lost,
     /// The host was removed from the cluster, or its state is damaged.

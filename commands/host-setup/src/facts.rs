@@ -75,7 +75,7 @@ fn cluster(handle: &mut Handle, config: &Config) -> Result<Cluster> {
     let standing = is_gossip.then(|| match commands::installation_state(config) {
         commands::InstallationState::New => MembershipState::New,
         commands::InstallationState::Joining => MembershipState::Joining,
-        commands::InstallationState::Member(_) => MembershipState::Member,
+        commands::InstallationState::Joined(_) => MembershipState::Joined,
         commands::InstallationState::Lost => MembershipState::Lost,
         commands::InstallationState::Ended => MembershipState::Ended,
     });

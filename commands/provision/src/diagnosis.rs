@@ -61,7 +61,7 @@ fn examine(
 ) -> (Vec<Finding>, Option<String>) {
     let mut findings = notes(host, survey);
     let installed = survey.facts.installed.as_ref();
-    let Some(binary) = installed.filter(|_| survey.is_member() && host.shell.is_open()) else {
+    let Some(binary) = installed.filter(|_| survey.has_joined() && host.shell.is_open()) else {
         return (findings, None);
     };
     match host.findings(&binary.path) {

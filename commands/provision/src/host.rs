@@ -159,7 +159,7 @@ impl<'a> Host<'a> {
     /// option, because it will determine the host's uplink. Otherwise returns `facts` unchanged.
     fn with_underlay(&mut self, facts: Facts) -> Result<Facts> {
         match self.underlay_option() {
-            Some(option) if facts.standing() != Some(MembershipState::Member) => {
+            Some(option) if facts.standing() != Some(MembershipState::Joined) => {
                 self.query_json(&["facts", "--json", &option])
             }
             _ => Ok(facts),

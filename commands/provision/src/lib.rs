@@ -9,7 +9,7 @@
 //!
 //! # Terms
 //! - A host is *listed* if it is named on the command line.
-//! - A *member* is a host that has been admitted to a cluster.
+//! - A host has *joined* if it is a node of a cluster, and so a member.
 //! - The *issuer* is the member that creates the join tokens.
 //! - The *wanted* binaries are the ones that the run installs.
 //! - A *pair* is two nodes that exchange traffic.

@@ -59,7 +59,7 @@ pub enum Refusal {
     #[error(
         "no listed host is in a cluster: also list a node of your cluster, or create one with --init"
     )]
-    NoMember,
+    NoneJoined,
     #[error("no listed node can invite hosts: also list one that accepts incoming connections")]
     NoIssuer,
     #[error(
@@ -80,7 +80,7 @@ pub enum HostProblem {
     )]
     NoDowngrade(String),
     #[error("it is no node of a cluster, so there is nothing to downgrade: leave it out")]
-    NoMember,
+    NotJoined,
     #[error(
         "it has Heddle {0}, which is newer than {VERSION}: run this command with that version, or with --downgrade"
     )]
@@ -142,10 +142,10 @@ pub fn plan(hosts: &[SurveyedHost], options: &Options) -> Result<Vec<Step>, Refu
         host.blame(check_managed(host).and_then(|()| check_host(host)))?;
     }
     check_single_cluster(hosts)?;
-    let (members, others): (Vec<_>, Vec<_>) = (0..hosts.len()).partition(|i| hosts[*i].is_member());
+    let (joined, others): (Vec<_>, Vec<_>) = (0..hosts.len()).partition(|i| hosts[*i].has_joined());
 
-    let mut steps = replacements(hosts, &members, Action::Upgrade);
-    steps.extend(members.iter().map(|host| Action::Repair.on(*host)));
+    let mut steps = replacements(hosts, &joined, Action::Upgrade);
+    steps.extend(joined.iter().map(|host| Action::Repair.on(*host)));
     let mut actions = vec![Action::Configure];
     if options.encrypt {
         actions.extend([Action::StartTunnels, Action::RequireEncryption]);
@@ -153,14 +153,14 @@ pub fn plan(hosts: &[SurveyedHost], options: &Options) -> Result<Vec<Step>, Refu
     actions.push(Action::Trust);
     // Change exposed nodes last. An exposed node keeps the traffic to its peers encrypted, so each
     // pair stays connected until both nodes have the new `trusted_networks`.
-    let order = members
+    let order = joined
         .iter()
         .sorted_by_key(|i| tunnels::is_exposed(&hosts[**i]));
     let changes = actions.into_iter().cartesian_product(order);
     steps.extend(changes.map(|(action, host)| action.on(*host)));
 
-    let issuer = match members.first() {
-        Some(_) => choose_issuer(hosts, &members),
+    let issuer = match joined.first() {
+        Some(_) => choose_issuer(hosts, &joined),
         None => choose_founder(hosts, options)?,
     };
     let first = &hosts[issuer];
@@ -196,10 +196,10 @@ pub fn plan(hosts: &[SurveyedHost], options: &Options) -> Result<Vec<Step>, Refu
 /// Fails if the run would change a setting that all nodes must share, but some node is missing from
 /// the command line.
 pub fn check_all_listed(hosts: &[SurveyedHost], options: &Options) -> Result<(), Refusal> {
-    let mut members = hosts.iter().filter(|host| host.is_member());
-    let settings = members.clone().flat_map(|it| &it.differences.settings);
+    let mut joined = hosts.iter().filter(|host| host.has_joined());
+    let settings = joined.clone().flat_map(|it| &it.differences.settings);
     let mut shared = settings.filter(|it| it.is_shared).map(|it| it.key.as_str());
-    let encrypts = options.encrypt && members.any(|host| !host.requires_encryption());
+    let encrypts = options.encrypt && joined.any(|host| !host.requires_encryption());
     let Some(key) = shared.next().or(encrypts.then_some("encryption")) else {
         return Ok(());
     };
@@ -225,12 +225,12 @@ fn plan_downgrade(hosts: &[SurveyedHost]) -> Result<Vec<Step>, Refusal> {
     Ok(replacements(hosts, &all, Action::Downgrade))
 }
 
-/// The steps that install the wanted binaries on `members`. Hosts whose daemon keeps crashing, or
+/// The steps that install the wanted binaries on `joined`. Hosts whose daemon keeps crashing, or
 /// whose last upgrade did not finish, go first. If such a host fails again, the run stops before it
 /// changes the healthy hosts.
-fn replacements(hosts: &[SurveyedHost], members: &[usize], action: Action) -> Vec<Step> {
+fn replacements(hosts: &[SurveyedHost], joined: &[usize], action: Action) -> Vec<Step> {
     let is_broken = |i: &usize| hosts[*i].is_crashing() || hosts[*i].facts.upgrade_unfinished;
-    members
+    joined
         .iter()
         .filter(|i| !hosts[**i].is_current() || hosts[**i].is_crashing())
         .sorted_by_key(|i| !is_broken(i))
@@ -240,8 +240,8 @@ fn replacements(hosts: &[SurveyedHost], members: &[usize], action: Action) -> Ve
 
 fn check_downgrade(host: &SurveyedHost) -> Result<(), HostProblem> {
     let wanted = &host.wanted_version;
-    if !host.is_member() {
-        return Err(HostProblem::NoMember);
+    if !host.has_joined() {
+        return Err(HostProblem::NotJoined);
     }
     if is_too_old(wanted) || host.versions().any(|it| installer::is_newer(wanted, it)) {
         return Err(HostProblem::NoDowngrade(wanted.clone()));
@@ -282,8 +282,8 @@ fn check_host(host: &SurveyedHost) -> Result<(), HostProblem> {
     match facts.standing() {
         // The host may have been removed from the cluster on purpose, so don't add it back.
         Some(MembershipState::Ended) => Err(HostProblem::Removed),
-        Some(MembershipState::Member) if facts.daemon.is_some() => Ok(()),
-        Some(MembershipState::Member) if !facts.systemd => Err(HostProblem::Stopped),
+        Some(MembershipState::Joined) if facts.daemon.is_some() => Ok(()),
+        Some(MembershipState::Joined) if !facts.systemd => Err(HostProblem::Stopped),
         _ if !facts.systemd => Err(HostProblem::NoSystemd),
         _ => Ok(()),
     }
@@ -294,7 +294,7 @@ fn check_host(host: &SurveyedHost) -> Result<(), HostProblem> {
 fn check_replaceable(host: &SurveyedHost) -> Result<(), HostProblem> {
     let is_packaged = host.facts.package().is_some();
     if host.is_current() {
-        if is_packaged && host.is_member() && host.is_crashing() {
+        if is_packaged && host.has_joined() && host.is_crashing() {
             return Err(HostProblem::Crashing);
         }
     } else if is_packaged {
@@ -321,8 +321,8 @@ fn check_single_cluster(hosts: &[SurveyedHost]) -> Result<(), Refusal> {
         let list = groups.iter().map(names).sorted().join("; ");
         return Err(Refusal::SeveralClusters(list));
     }
-    let members = hosts.iter().filter(|host| host.is_member());
-    for [first, second] in members.array_combinations() {
+    let joined = hosts.iter().filter(|host| host.has_joined());
+    for [first, second] in joined.array_combinations() {
         if first.facts.node == second.facts.node {
             return second.blame(Err(HostProblem::Namesake(first.name.clone())));
         }
@@ -331,14 +331,14 @@ fn check_single_cluster(hosts: &[SurveyedHost]) -> Result<(), Refusal> {
 }
 
 /// Prefers a member that accepts connections, and then the one that reaches the most peers.
-fn choose_issuer(hosts: &[SurveyedHost], members: &[usize]) -> usize {
+fn choose_issuer(hosts: &[SurveyedHost], joined: &[usize]) -> usize {
     let handicap = |index: &usize| {
         let host = &hosts[*index];
         let daemon = host.facts.daemon.as_ref();
         let peers = daemon.map(|daemon| daemon.reached_peers.len());
         (host.is_hidden(), std::cmp::Reverse(peers))
     };
-    members.iter().copied().min_by_key(handicap).unwrap_or(0)
+    joined.iter().copied().min_by_key(handicap).unwrap_or(0)
 }
 
 /// Chooses the host that creates the cluster: the one on which an earlier `heddle init` was
@@ -352,7 +352,7 @@ fn choose_founder(hosts: &[SurveyedHost], options: &Options) -> Result<usize, Re
         host.blame(Err(HostProblem::Orphaned))?;
     }
     if !options.init || hosts.is_empty() {
-        return Err(Refusal::NoMember);
+        return Err(Refusal::NoneJoined);
     }
     Ok(begun.unwrap_or(0))
 }
@@ -385,8 +385,8 @@ fn check_options(
     hosts: &[SurveyedHost],
     options: &Options,
 ) -> Result<(), HostProblem> {
-    let is_member = cluster.standing == Some(MembershipState::Member);
-    if options.encrypt && !is_member && cluster.encryption != EncryptionMode::Required {
+    let has_joined = cluster.standing == Some(MembershipState::Joined);
+    if options.encrypt && !has_joined && cluster.encryption != EncryptionMode::Required {
         return Err(HostProblem::Differs("--encrypt"));
     }
     if options

@@ -238,7 +238,7 @@ impl Run<'_> {
     /// Waits until no member sends unencrypted packets any more.
     fn await_tunnels(&mut self) -> Outcome {
         self.wait_for("WireGuard handshakes", "encrypt", |hosts| {
-            let is_late = |host: &SurveyedHost| host.is_member() && !host.encrypts_everything();
+            let is_late = |host: &SurveyedHost| host.has_joined() && !host.encrypts_everything();
             let host = hosts.iter().position(is_late)?;
             Some((host, pending::describe(hosts.iter().map(|it| &it.facts))))
         })

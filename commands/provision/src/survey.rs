@@ -58,8 +58,8 @@ impl SurveyedHost {
             .chain(running)
     }
 
-    pub fn is_member(&self) -> bool {
-        self.facts.standing() == Some(MembershipState::Member)
+    pub fn has_joined(&self) -> bool {
+        self.facts.standing() == Some(MembershipState::Joined)
     }
 
     /// Whether systemd keeps starting a daemon that exits or does not respond.

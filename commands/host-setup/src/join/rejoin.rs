@@ -49,7 +49,7 @@ pub async fn run(token: &Token, text: ConfigText, launcher: &Launcher<'_>) -> Re
     let unchanged = check_options_match_file(settings, launcher.options, None);
     let may_work = match installation_state(&config) {
         InstallationState::New if !has_gossip_key => return Err(other_cluster(settings)),
-        InstallationState::New | InstallationState::Member(_) => {
+        InstallationState::New | InstallationState::Joined(_) => {
             unchanged.map(|()| has_gossip_key)?
         }
         InstallationState::Lost => unchanged.map(|()| false)?,
@@ -141,7 +141,7 @@ impl Repair<'_> {
         if state == InstallationState::Joining {
             return join_as_new(token, text, launcher, Some(config)).await;
         }
-        let is_known = matches!(state, InstallationState::Member(_));
+        let is_known = matches!(state, InstallationState::Joined(_));
         let keeps_networks = launcher.options.trusted_networks.is_empty();
         let host = Introduction {
             node_name: config.node_name.clone(),
@@ -149,7 +149,7 @@ impl Repair<'_> {
                 && is_host_name(&text, settings),
             has_suffix: text.has_generated_name(),
             node_key: match state {
-                InstallationState::Member(key) => Some(key),
+                InstallationState::Joined(key) => Some(key),
                 _ => None,
             },
             has_gossip_key,
@@ -204,7 +204,7 @@ impl Repair<'_> {
         service::stop_daemon(settings, config).await?;
         // The daemon may have resumed its subnet meanwhile. A new installation would not get it.
         let has_returned = state == InstallationState::Lost
-            && matches!(installation_state(config), InstallationState::Member(_));
+            && matches!(installation_state(config), InstallationState::Joined(_));
         if has_returned {
             return launcher.run(None, Role::Joining(1)).await.map(|_| true);
         }

@@ -95,7 +95,7 @@ fn apply(facts: &mut Facts, word: &str) {
 fn make_member(facts: &mut Facts) {
     facts.cluster = Some(Cluster {
         membership: MembershipKind::Gossip,
-        standing: Some(MembershipState::Member),
+        standing: Some(MembershipState::Joined),
         key_fingerprints: vec!["a".into()],
         cidrs: cidrs("10.32.0.0/12"),
         encryption: EncryptionMode::Off,

@@ -26,7 +26,7 @@ pub enum InstallationState {
     /// The host was admitted by a token, but has never had a CIDR, so it has nothing to lose.
     Joining,
     /// As far as the host knows, it is the member with this key.
-    Member(PublicKey),
+    Joined(PublicKey),
     /// The host was removed, or its state is damaged.
     Ended,
     /// The host lost its state and has not been granted a CIDR since.
@@ -51,7 +51,7 @@ pub fn installation_state(config: &Config) -> InstallationState {
         }
         // A host that has a claim or knows another node has met the cluster.
         Some(key) if state.claim.is_some() || !state.known.is_empty() => {
-            InstallationState::Member(key)
+            InstallationState::Joined(key)
         }
         _ => InstallationState::New,
     }
