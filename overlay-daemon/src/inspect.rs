@@ -17,11 +17,13 @@ pub use crate::egress::{
 };
 pub use crate::membership::gossip::applied_keys;
 pub use crate::overlay::firewall::accepted_peers;
+pub use crate::overlay::firewall::default_route::{UNANSWERED_TIMEOUT, unanswered_clients};
 pub use crate::overlay::firewall::limits::blocked_addresses;
 pub use crate::overlay::firewall::vpn_only::vpn_only_drops;
 pub use crate::overlay::overlap::foreign_routes;
 pub use crate::overlay::underlay::MIN_IPV6_MTU;
 use crate::overlay::underlay::Underlay;
+use crate::overlay::uplink::public_choice;
 pub use crate::overlay::wireguard::fail_closed::unencrypted_drops;
 pub use crate::overlay::wireguard::handovers::UntrustedPeers;
 pub use crate::services::{
@@ -39,8 +41,9 @@ pub struct Uplink {
     pub is_vpn: bool,
     /// The VPN's address ranges.
     pub vpn_ranges: Vec<IpNetwork>,
-    /// Whether the daemon keeps the traffic between nodes inside that VPN.
-    pub is_confined: bool,
+    /// The public address that a new node would use, if this one uses a private address of the same
+    /// interface.
+    pub public_choice: Option<IpAddr>,
     pub trust: Trust,
     /// Set if the MTU is too small for the cluster's IPv6 range, in the mode in which the daemon
     /// would start.
@@ -63,13 +66,15 @@ impl Uplink {
 /// If there is no such interface, or if it has no usable address.
 pub fn uplink(handle: &mut Handle, config: &Config) -> Result<Uplink, Problem> {
     let mut underlay = Underlay::find(handle, config)?;
+    let choice = public_choice(handle, underlay.index)?;
     let mode = EncryptionMode::at_start(config, &underlay.trust);
     underlay.tunnels = mode.has_tunnels().then(Default::default);
     let small_mtu = |mtu| underlay.small_mtu(mtu, &config.cluster_cidrs, config.membership);
     Ok(Uplink {
         is_vpn: underlay.vpn.is_some(),
         vpn_ranges: underlay.vpn.iter().flat_map(Vpn::ranges).collect(),
-        is_confined: underlay.confinement.is_some(),
+        public_choice: choice
+            .filter(|ip| underlay.trust.is_trusting() && !underlay.trust.covers(*ip)),
         small_mtu: small_mtu(underlay.overlay_mtu()),
         small_tunnel_mtu: small_mtu(underlay.tunnel_mtu()),
         trust: underlay.trust,

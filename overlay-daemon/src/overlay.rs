@@ -38,6 +38,7 @@
 //!   `Underlay::endpoints`. An *index* is the kernel's interface index.
 //! - A *tunnel* is a WireGuard device.
 //! - A *plain* peer is reached without WireGuard: see [`node_api::trust`].
+//! - A *pinned* peer address may get plain packets only through one VPN: see `trusted_links`.
 //! - A *direct test* is a probe sent from a VTEP's address to a peer's underlay address.
 //!
 //! ## Nodes behind NAT
@@ -50,7 +51,6 @@
 //!   IPv6 addresses inside the direct tunnels.
 
 mod cleanup;
-pub mod confinement;
 mod connection_limit;
 #[cfg(test)]
 mod convergence_tests;
@@ -66,7 +66,7 @@ pub mod observed;
 mod offloads;
 mod overdue;
 pub mod overlap;
-mod own_cidrs;
+pub mod plain_links;
 pub mod plan;
 mod reject_routes;
 mod report;
@@ -76,9 +76,12 @@ mod routing_rules;
 mod rule_comment;
 mod stale;
 mod status;
+mod subnet_routes;
+mod succession;
 mod sysctls;
+mod trusted_links;
 pub mod underlay;
-mod uplink;
+pub mod uplink;
 pub mod wireguard;
 mod worker;
 
@@ -117,6 +120,7 @@ impl Feature for Overlay {
         context.track::<OverlayReport>();
         context.track::<OverduePeers>();
         context.spawn_endless(overdue::run(state.watch(), state.output()));
+        context.at_exit(succession::at_exit(&config, &state, reconciler.clone()));
         context.spawn_endless(coordinator::run(config, state, reconciler));
         Ok(())
     }

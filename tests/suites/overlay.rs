@@ -40,6 +40,8 @@ pub fn cases() -> Vec<Case> {
         guards::connections::connections_of_a_pod_are_limited: [Need::Program("conntrack")],
         guards::connections::only_open_connections_of_the_pod_itself_count,
         guards::default_route::packets_for_absent_pods_stay_in_the_cluster,
+        guards::default_route::host_sends_nothing_upstream_for_an_absent_member_also_after_a_restart,
+        guards::default_route::only_heddles_own_replies_are_dropped_and_doctor_names_the_route: [Need::Program("socat")],
         guards::default_route::host_reaches_an_overlapping_site_and_pods_need_a_route,
         guards::default_route::guests_of_a_bridged_uplink_are_not_guarded: [Need::BridgeNetfilter],
         guards::ports::ports_of_pods_and_other_hosts_are_not_guarded,

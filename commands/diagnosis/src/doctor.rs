@@ -5,6 +5,7 @@
 //! `CHECKS`.
 
 mod access;
+mod addresses;
 mod attachments;
 mod conflist;
 mod connections;
@@ -139,7 +140,7 @@ const CHECKS: &[Check] = &[
     },
     Check {
         name: "addresses",
-        run: daemon::addresses,
+        run: addresses::check,
         ok_text: "this node has the addresses that the cluster expects",
     },
     Check {

@@ -27,6 +27,10 @@ pub struct FdbEntry {
     pub dst: IpAddr,
     /// The peer's UDP port; `None` uses the device's port.
     pub port: Option<u16>,
+    /// Index of the link that the packets must leave through; `None` lets the routes decide. The
+    /// kernel enforces this for IPv4, but treats it as a mere preference for IPv6
+    /// (`ip6_route_output_flags`, net/ipv6/route.c).
+    pub via: Option<u32>,
 }
 
 impl FdbEntry {
@@ -43,6 +47,9 @@ impl FdbEntry {
     }
 
     /// Deletes the entry. Equivalent to `bridge fdb delete MAC dev NAME dst IP self`.
+    ///
+    /// With [`Self::via`], this deletes all destinations of the MAC, because the kernel rejects a
+    /// request that names a deleted link.
     pub fn delete(&self) -> Request {
         self.request(RTM_DELNEIGH, 0, "delete")
     }
@@ -55,13 +62,16 @@ impl FdbEntry {
         // a port.
         message.header.flags = NeighbourFlags::Own;
         message.header.state = NeighbourState::Permanent;
-        // The destination can be IPv4 or IPv6, even though the message's family is AF_BRIDGE.
-        message.attributes = vec![
-            NeighbourAttribute::LinkLayerAddress(self.mac.bytes().to_vec()),
-            NeighbourAttribute::Destination(self.dst.into()),
-        ];
-        let port = self.port.map(NeighbourAttribute::Port);
-        message.attributes.extend(port);
+        let mac = NeighbourAttribute::LinkLayerAddress(self.mac.bytes().to_vec());
+        message.attributes = vec![mac];
+        if kind != RTM_DELNEIGH || self.via.is_none() {
+            // The destination can be IPv4 or IPv6, even though the message's family is AF_BRIDGE.
+            let destination = NeighbourAttribute::Destination(self.dst.into());
+            let port = self.port.map(NeighbourAttribute::Port);
+            let via = self.via.map(NeighbourAttribute::IfIndex);
+            message.attributes.push(destination);
+            message.attributes.extend(port.into_iter().chain(via));
+        }
         let object = format!("FDB entry {} of link {}", self.mac, self.dev);
         Request::new(kind, flags, &message, verb, object)
     }
@@ -102,11 +112,13 @@ pub(crate) fn parse(payload: &[u8]) -> Result<Option<FdbEntry>> {
     let mut mac = None;
     let mut dst = None;
     let mut port = None;
+    let mut via = None;
     for attribute in message.attributes {
         match attribute {
             NeighbourAttribute::LinkLayerAddress(bytes) => mac = attributes::mac(&bytes),
             NeighbourAttribute::Destination(address) => dst = ip(address),
             NeighbourAttribute::Port(number) => port = Some(number),
+            NeighbourAttribute::IfIndex(index) => via = Some(index),
             _ => {}
         }
     }
@@ -115,6 +127,7 @@ pub(crate) fn parse(payload: &[u8]) -> Result<Option<FdbEntry>> {
         mac,
         dst,
         port,
+        via,
     }))
 }
 

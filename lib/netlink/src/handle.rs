@@ -303,6 +303,13 @@ impl Handle {
         route::read::lookup(&mut self.0, destination, None)
     }
 
+    /// The table entry that a packet from this host's address `source` to `destination` would
+    /// match, with the link that it would leave through; `None` if it is unreachable. Equivalent to
+    /// `ip route get fibmatch DESTINATION from SOURCE`.
+    pub fn route_between(&mut self, source: IpAddr, destination: IpAddr) -> Result<Option<Route>> {
+        route::read::matching(&mut self.0, source, destination)
+    }
+
     /// Like [`Self::route_to`], for a packet with this mark.
     pub fn route_for_mark(
         &mut self,

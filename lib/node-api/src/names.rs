@@ -24,8 +24,9 @@ pub const PROTOCOL: u8 = 176;
 /// Metric of the `unreachable` routes that keep packets for an encrypted peer's subnets from
 /// leaving unencrypted.
 pub const BARRIER_METRIC: u32 = 1 << 31;
-/// Metric of the unreachable routes to this node's pod CIDRs.
-pub const OWN_CIDR_METRIC: u32 = BARRIER_METRIC + 1;
+/// Metric of the `unreachable` routes that keep packets for any known node's subnets from following
+/// the default route.
+pub const SUBNET_METRIC: u32 = BARRIER_METRIC + 1;
 /// Alias of a bridge that the plugin `bridge` created.
 pub const BRIDGE_ALIAS: &str = "heddle";
 /// The interface with the addresses of NodeLocal DNSCache.

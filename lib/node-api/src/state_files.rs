@@ -69,6 +69,9 @@ catalog! {
     /// The subnets of the peers that need encryption, and the peers that stay unencrypted until
     /// their first handshake.
     UNTRUSTED_PEERS = file("untrusted-peers.json");
+    /// The VPN that each peer is reached through. With gossip, also this node's addresses in the
+    /// network in which it last reached a trusted peer.
+    TRUSTED_LINKS = file("trusted-links.json");
     /// With Kubernetes: the journal of the Nodes.
     NODES = file("nodes.jsonl");
     /// With `network_policy`: the journal of the namespaces.

@@ -100,6 +100,10 @@ pub struct Status {
     pub writes: u64,
     /// The number of changed kernel objects, by kind.
     pub changes: BTreeMap<String, u64>,
+    /// Grows when the daemon changes kernel objects for a reason that no other field shows. Events
+    /// tell such changes from repairs by it.
+    #[serde(skip)]
+    pub own_changes: u64,
 }
 
 impl Status {

@@ -234,6 +234,9 @@ pub enum Input {
         endpoints: Vec<IpAddr>,
         is_trusting: bool,
     },
+    /// Ping the peers at these underlay addresses until they answer. This replaces the previous
+    /// request and its results. See [`crate::Machine::answered_addresses`].
+    TestAddresses(BTreeSet<IpAddr>),
     /// The node CIDRs that correspond to the owned slot.
     SetPodCidrs(Vec<IpNetwork>),
     /// The public keys of this node's WireGuard devices changed.

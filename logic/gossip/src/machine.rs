@@ -40,6 +40,7 @@ use crate::elector::Elector;
 use crate::interface::{Input, Member, Output, PersistentState, Settings, Time};
 use crate::keyring::{Keyring, RotationPhase};
 use crate::owner::{ElectorMessages, Owner};
+use crate::parts::address_tests::AddressTests;
 use crate::parts::change::ElectorChange;
 use crate::parts::checks::LivenessChecks;
 use crate::parts::conflicts::NameConflicts;
@@ -85,6 +86,7 @@ pub struct Machine {
     discovery: DiscoveryTimer,
     nat: Nat,
     checks: LivenessChecks,
+    address_tests: AddressTests,
     conflicts: NameConflicts,
     outdated: OutdatedPeers,
     installation: Installation,
@@ -158,6 +160,10 @@ impl Machine {
             } => {
                 self.settings.is_trusting = is_trusting;
                 self.set_endpoints(endpoints, now);
+            }
+            Input::TestAddresses(addresses) => {
+                self.address_tests = AddressTests::new(addresses, now);
+                self.ping_tested_addresses(now);
             }
             Input::SetPodCidrs(cidrs) => {
                 self.roster.change_own(|own| own.node.pod_cidrs = cidrs);
@@ -476,6 +482,7 @@ impl Machine {
             || self.swim.is_busy()
             || self.has_updates()
             || !self.checks.is_empty()
+            || !self.address_tests.pending().is_empty()
     }
 
     /// Whether record updates are pending and there is a member to send them to.

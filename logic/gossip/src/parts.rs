@@ -3,6 +3,7 @@
 //! A part only changes its own fields and whatever its caller passes in; it has no access to the
 //! machine. It returns decisions, which the machine carries out.
 
+pub mod address_tests;
 pub mod change;
 pub mod checks;
 pub mod conflicts;

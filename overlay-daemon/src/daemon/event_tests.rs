@@ -159,6 +159,12 @@ fn writes_without_another_change_are_repairs() {
     let planned = events(&old, &new);
     let written = "route: updated 2 routes".into();
     assert_eq!(planned[1], (EventKind::Kernel, Severity::Ok, written));
+    // The daemon has removed routes that it kept while WireGuard was stopping.
+    let tidied = Status {
+        own_changes: 1,
+        ..with_writes(old.clone())
+    };
+    assert_eq!(events(&old, &tidied), planned[1..]);
     assert_eq!(
         events(&old, &with_writes(old.clone())),
         [(

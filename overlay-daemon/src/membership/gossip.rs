@@ -62,7 +62,8 @@ pub use self::installation::{
 use self::state_file::{GossipFile, OutgoingDatagram, RETRY_INTERVAL};
 use super::reachability::AnsweringPeers;
 use super::source::{
-    AppliedGossip, Command, Membership, OwnNode, SourceInputs, publish_problem, wait_for_endpoint,
+    AddressTest, AppliedGossip, Command, Membership, OwnNode, SourceInputs, publish_problem,
+    wait_for_endpoint,
 };
 use crate::core::{ExitGuard, publish};
 use crate::system::clocks::{boot_time, wall_time};
@@ -117,6 +118,10 @@ pub(super) async fn run(inputs: SourceInputs) -> Result<(), Problem> {
         None => installation::replace_missing_state(&config)?,
         stored => stored,
     };
+    let stored_peers = state.iter().flat_map(|state| &state.known);
+    let stored_peers = stored_peers.filter(|peer| !peer.forgotten);
+    let absent = report::absent_nodes(stored_peers.map(|peer| (&peer.node, peer.slot)), &config);
+    out.send_modify(|membership| membership.absent_nodes = absent);
     let own_endpoints = tokio::select! {
         endpoints = wait_for_endpoint(&mut endpoints) => endpoints,
         never = without_uplink::use_kept_cidrs(&config, state.as_ref(), &out) => match never {},
@@ -162,6 +167,7 @@ pub(super) async fn run(inputs: SourceInputs) -> Result<(), Problem> {
         rejections_logged_at: Instant::now(),
         rejections_logged: 0,
         reachability: AnsweringPeers::default(),
+        test_serial: 0,
     };
     let events = GossipEvents {
         endpoints,
@@ -171,6 +177,7 @@ pub(super) async fn run(inputs: SourceInputs) -> Result<(), Problem> {
         reach,
         reachable,
         confirmed: own.confirmed.subscribe(),
+        address_test: own.address_test.subscribe(),
         commands,
         requests: daemon.open_queue(MAX_QUEUED_REQUESTS),
         exit: daemon.exit_guard(),
@@ -281,6 +288,8 @@ struct GossipDriver {
     /// The count of rejected datagrams as of `rejections_logged_at`.
     rejections_logged: u64,
     reachability: AnsweringPeers,
+    /// The serial of the [`AddressTest`] that the state machine is running.
+    test_serial: u64,
 }
 
 /// Sources of events, except the socket and the timer.
@@ -292,6 +301,7 @@ struct GossipEvents {
     reach: watch::Receiver<Reach>,
     reachable: watch::Receiver<BTreeSet<String>>,
     confirmed: watch::Receiver<BTreeSet<String>>,
+    address_test: watch::Receiver<AddressTest>,
     commands: mpsc::Receiver<Command>,
     requests: mpsc::Receiver<GossipRequest>,
     exit: ExitGuard,
@@ -306,6 +316,7 @@ impl GossipDriver {
         // Gossip slows down while probes confirm all running peers. On a node without peers that
         // set never changes, so pass the empty set in once.
         events.confirmed.mark_changed();
+        events.address_test.mark_changed();
         loop {
             let due = self.gossip.next_tick().saturating_sub(self.now().monotonic);
             let input = tokio::select! {
@@ -341,6 +352,11 @@ impl GossipDriver {
                 }
                 Ok(()) = events.confirmed.changed() => {
                     Input::SetConfirmed(events.confirmed.borrow_and_update().clone())
+                }
+                Ok(()) = events.address_test.changed() => {
+                    let test = events.address_test.borrow_and_update().clone();
+                    self.test_serial = test.serial;
+                    Input::TestAddresses(test.addresses)
                 }
                 Ok(()) = events.reachable.changed() => {
                     let reachable = events.reachable.borrow_and_update().clone();
@@ -467,7 +483,7 @@ impl GossipDriver {
     /// Publishes the membership, and the current electors and keys, which the token issuer passes
     /// to new nodes.
     fn publish(&self) {
-        let membership = report::membership(
+        let mut membership = report::membership(
             &self.gossip,
             &self.state_file,
             &self.config,
@@ -475,6 +491,13 @@ impl GossipDriver {
             &self.reachability,
             self.now(),
         );
+        let addresses = self.gossip.answered_addresses();
+        if !addresses.is_empty() {
+            membership.answered = AddressTest {
+                serial: self.test_serial,
+                addresses: addresses.clone(),
+            };
+        }
         let applied = applied::of(&self.gossip, &self.config, self.now());
         publish(&self.applied, applied);
         publish(&self.out, membership);

@@ -83,6 +83,9 @@ pub struct Membership {
     pub states: BTreeMap<String, PeerLiveness>,
     /// With gossip: the members that are down, including any no longer in `nodes`.
     pub outages: BTreeMap<String, Outage>,
+    pub absent_nodes: AbsentNodes,
+    /// With gossip: the part of [`OwnNode::address_test`] at which peers have answered.
+    pub answered: AddressTest,
     /// Whether new pods may get addresses of this node's CIDRs.
     pub may_assign_addresses: bool,
     /// Whether no new pods are scheduled to this node (`kubectl cordon`).
@@ -97,6 +100,18 @@ pub struct Membership {
     pub notes: Vec<String>,
     /// Problems that do not affect this node's readiness.
     pub warnings: Vec<Warning>,
+}
+
+/// With gossip: the subnets of the members that are not in [`Membership::nodes`], by name. Until the
+/// source reports, these are all members that it has stored.
+pub type AbsentNodes = BTreeMap<String, Vec<IpNetwork>>;
+
+/// Underlay addresses at which peers are to answer a signed ping.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct AddressTest {
+    /// Tells the results of this test from those of earlier ones.
+    pub serial: u64,
+    pub addresses: BTreeSet<IpAddr>,
 }
 
 /// A member that is down.
@@ -174,6 +189,8 @@ pub struct OwnNode {
     pub confirmed: watch::Sender<BTreeSet<String>>,
     /// The lanes to the peers that answer through a relay.
     pub lanes: watch::Sender<BTreeMap<NodeId, Lane>>,
+    /// The peers' addresses at which an answer would open a plain path.
+    pub address_test: watch::Sender<AddressTest>,
 }
 
 #[derive(Debug)]

@@ -102,6 +102,7 @@ impl Forwarding {
             mac: Mac::default(),
             dst,
             port: port.peer_port,
+            via: None,
         };
         let mdb = |&(group, dst): &(IpAddr, IpAddr)| MdbEntry {
             dev,

@@ -3,7 +3,7 @@
 use itertools::Itertools;
 use netlink::{Handle, link, nft};
 use node_api::config::Config;
-use node_api::names::OWN_CIDR_METRIC;
+use node_api::names::SUBNET_METRIC;
 use node_host::tables::TABLE;
 
 use super::firewall::forward;
@@ -22,9 +22,9 @@ pub(super) fn remove_all(config: &Config, cleanup: &mut Cleanup) {
     // Each writer deletes whatever isn't in its argument, so passing an empty one removes all of
     // its objects.
     let rejecting = Handle::new()
-        .and_then(|mut handle| reject_routes::replace(&mut handle, &[], OWN_CIDR_METRIC));
+        .and_then(|mut handle| reject_routes::replace(&mut handle, &[], SUBNET_METRIC));
     cleanup.record(
-        "unreachable routes to the node's subnets",
+        "unreachable routes to the nodes' subnets",
         rejecting.map(|count| count > 0),
     );
     wireguard::cleanup(cleanup);

@@ -42,7 +42,10 @@ pub(super) async fn run(config: Config, state: State, reconciler: Inbox) -> Infa
             Ok(()) = detours.changed() => {}
             () = ticks::until(view_expiry) => {}
             Ok(()) = report.changed() => {
-                publish_endpoints(&config, &report.borrow_and_update(), &membership.borrow(), &own);
+                let report = report.borrow_and_update();
+                publish_endpoints(&config, &report, &membership.borrow(), &own);
+                publish(&own.address_test, report.address_test.clone());
+                drop(report);
                 // A report means that a pass just finished, so use the idle time to copy the view
                 // for the next change.
                 views.prepare();
@@ -76,6 +79,8 @@ pub(super) async fn run(config: Config, state: State, reconciler: Inbox) -> Infa
             known_addresses: membership.known_addresses.clone(),
             view,
             is_complete: membership.is_settled,
+            absent_nodes: membership.absent_nodes.clone(),
+            answered: membership.answered.clone(),
             findings: Arc::new(ProbeFindings {
                 // NAT router addresses come from the membership source, not from the probes.
                 translated: membership.translated.clone(),

@@ -233,6 +233,7 @@ fn missing_on_device(
             mac: *mac,
             dst: *dst,
             port: wanted.peer_port,
+            via: wanted.vpn_links.get(dst).copied(),
         };
         let found = found.map(Vec::as_slice).unwrap_or_default();
         // VXLAN sends a copy to every destination listed for a MAC, so delete all but the right
@@ -254,7 +255,8 @@ fn missing_on_device(
     }
 }
 
-/// Returns the changes that delete the unencrypted routes to peers that need encryption.
+/// Returns the changes that delete the unencrypted routes to peers that need encryption, and the
+/// routes to withheld subnets.
 ///
 /// These deletions cannot wait for [`stale`], because such a route leaks traffic. A later pass
 /// would also take the route as evidence that the peer has a working plain path, and keep using
@@ -270,16 +272,17 @@ pub fn forbidden_routes(
         let nexthop = route.nexthop_id.and_then(|id| observed.nexthops.get(&id));
         nexthop.is_some_and(|nexthop| plain_links.contains(&Some(nexthop.dev)))
     };
-    desired
+    let routes_to = |subnet: &IpNetwork| observed.routes.get(subnet).into_iter().flatten();
+    let unencrypted = desired
         .untrusted_subnets
         .iter()
         .filter(|(name, _)| !handovers.contains_key(*name))
         .flat_map(|(_, subnets)| subnets)
-        .filter_map(|subnet| observed.routes.get(subnet))
-        .flatten()
-        .filter(is_plain)
-        .map(|route| Change::DeleteRoute(route.clone()))
-        .collect()
+        .flat_map(routes_to)
+        .filter(is_plain);
+    let withheld = desired.withheld_subnets.iter().flat_map(routes_to);
+    let forbidden = unencrypted.chain(withheld);
+    forbidden.cloned().map(Change::DeleteRoute).collect()
 }
 
 /// Returns the changes that delete our unwanted objects, in reverse dependency order. If `affected`

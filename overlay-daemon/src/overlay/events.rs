@@ -178,7 +178,8 @@ fn count_objects(count: u64, kind: &str) -> String {
 /// Whether this node is unchanged in everything that the kernel objects depend on.
 fn has_same_node(old: &Status, new: &Status) -> bool {
     let keys_hash = |status: &Status| status.encryption.as_ref().map(|state| state.keys_hash);
-    old.pod_cidrs == new.pod_cidrs
+    old.own_changes == new.own_changes
+        && old.pod_cidrs == new.pod_cidrs
         && old.underlay == new.underlay
         && old.endpoints == new.endpoints
         && old.mtu == new.mtu

@@ -7,7 +7,7 @@
 //! - `masquerade`, `fixed_source`: source NAT
 //! - `notices`: drops the packets that the fast path injects to update conntrack
 //! - `to_nodes`: marks packets from pods to an encrypted peer's underlay address for the tunnel
-//! - `vpn_only`: keeps the traffic between nodes inside a VPN
+//! - `vpn_only`: keeps the VXLAN packets for pinned peers inside their VPNs
 //! - `tailscale`: stops Tailscale from sending its own packets through the overlay when the overlay
 //!   runs over Tailscale
 //!
@@ -22,7 +22,7 @@
 //! break pods that use the same ports, and a payload check only sees the first segment of a
 //! `UDP_SEGMENT` packet.
 
-mod default_route;
+pub mod default_route;
 mod detoured;
 mod direct_access;
 mod drops;
@@ -55,7 +55,6 @@ use node_host::tables::TABLE;
 
 use self::rules::FirewallRules;
 use crate::nft::{AddressSet, log_limit};
-use crate::overlay::confinement::Confinement;
 use crate::overlay::exits::Exits;
 use crate::overlay::rule_comment::rule_comment;
 use crate::overlay::underlay::Underlay;
@@ -114,7 +113,8 @@ pub struct Firewall {
     endpoints: Vec<IpAddr>,
     bridge: String,
     uplink: String,
-    confinement: Option<Confinement>,
+    /// The names of the VPNs that peers are pinned to.
+    vpns: BTreeSet<String>,
     exits: Exits,
     is_over_tailscale: bool,
     probe_port: u16,
@@ -147,6 +147,8 @@ pub struct Firewall {
     pub(super) refused: BTreeSet<IpAddr>,
     /// The peers' underlay addresses that pods reach through the tunnel.
     pub(super) encrypted_nodes: BTreeSet<IpAddr>,
+    /// The peers' underlay addresses that are reached through one of the `vpns`.
+    pinned: BTreeSet<IpAddr>,
 }
 
 impl Firewall {
@@ -159,6 +161,7 @@ impl Firewall {
             ranges.any(|range| contains(*range, route.dst))
         });
         let mode = EncryptionMode::new(config, underlay.tunnels.is_some());
+        let pins = &underlay.plain_links.vpns;
         let firewall = Self {
             // With `encryption = "required"`, the table in `wireguard::fail_closed` already drops
             // pod packets on the uplink.
@@ -167,7 +170,8 @@ impl Firewall {
                 && !has_foreign_pods,
             local_vxlan_port: underlay.vxlan_port,
             endpoints: underlay.endpoints.clone(),
-            confinement: underlay.confinement.clone(),
+            vpns: pins.values().map(|vpn| vpn.name.clone()).collect(),
+            pinned: pins.keys().copied().collect(),
             exits: underlay.exits.clone(),
             is_over_tailscale: underlay.vpn.as_ref().is_some_and(Vpn::is_tailscale),
             ..Self::configured(own, &underlay.name, config, mode)
@@ -180,13 +184,11 @@ impl Firewall {
     pub fn without_uplink(
         own: &Node,
         uplink: &str,
-        confinement: Option<Confinement>,
         exits: Exits,
         config: &Config,
         mode: EncryptionMode,
     ) -> Self {
         let firewall = Self {
-            confinement,
             exits,
             ..Self::configured(own, uplink, config, mode)
         };
@@ -257,15 +259,18 @@ impl Firewall {
         self.tunnel_port.is_none() || !self.peers.is_empty()
     }
 
-    /// Adds the sets, chains and rules to a new table. The [`writer`] adds the peers and the
-    /// encrypted nodes.
+    /// Adds the sets, chains and rules to a new table. The [`writer`] adds the addresses.
     fn define(&self, transaction: &mut Transaction, extras: Extras) {
         PEERS.define(transaction);
         let rules = self.rules(extras);
         self.add_limit_sets(transaction);
+        self.add_unanswered_sets(transaction);
         detoured::add(transaction, &self.detoured);
         if self.tunnel_port.is_some() {
             to_nodes::ENCRYPTED.define(transaction);
+        }
+        if !self.vpns.is_empty() {
+            vpn_only::PINNED.define(transaction);
         }
         if extras >= Extras::Log {
             log_limit::add_sets(transaction);

@@ -52,6 +52,9 @@ pub struct Desired {
     pub tunnel_peers: BTreeMap<String, TunnelPeer>,
     /// The pod CIDRs of the peers that need encryption, by name.
     pub untrusted_subnets: BTreeMap<String, BTreeSet<IpNetwork>>,
+    /// The pod CIDRs of trusted peers whose plain path has an
+    /// [obstacle](super::plain_links::Obstacle).
+    pub withheld_subnets: BTreeSet<IpNetwork>,
     /// Routes by destination: the pod CIDRs of peers, transit addresses, and the addresses of
     /// encrypted peers.
     pub routes: BTreeMap<IpNetwork, PeerRoute>,
@@ -77,6 +80,8 @@ pub struct Device {
     pub addresses: BTreeSet<IpNetwork>,
     /// FDB entries, mapping each peer's VTEP MAC to its underlay address.
     pub fdb: BTreeMap<Mac, IpAddr>,
+    /// The interface index of the VPN for each pinned underlay address.
+    pub vpn_links: BTreeMap<IpAddr, u32>,
     /// The peers' UDP port, if it differs from the device's own.
     pub peer_port: Option<u16>,
     /// Permanent neighbours, mapping each peer's gateway address to its VTEP MAC.
@@ -129,6 +134,7 @@ pub fn plan(view: &View, own: &Node, underlay: &Underlay, config: &Config) -> De
         nexthops: BTreeMap::new(),
         tunnel_peers: BTreeMap::new(),
         untrusted_subnets: BTreeMap::new(),
+        withheld_subnets: BTreeSet::new(),
         routes: BTreeMap::new(),
         appends_routes: !config.previous_devices.is_empty(),
         firewall: Firewall::new(own, underlay, config).admitting_pods_of(view.nodes(), config),
@@ -170,6 +176,7 @@ fn device(number: usize, own: &Node, underlay: &Underlay, config: &Config) -> De
             .map(first_address)
             .collect(),
         fdb: BTreeMap::new(),
+        vpn_links: underlay.plain_links.indices(),
         peer_port: Some(config.vxlan_port).filter(|port| *port != underlay.vxlan_port),
         neighbours: BTreeMap::new(),
     }
@@ -389,6 +396,14 @@ impl Desired {
                 interface: Interface::Uplink,
             });
         }
+        let plain_links = &underlay.plain_links;
+        if let Some(obstacle) = ways
+            .vtep
+            .and_then(|vtep| plain_links.obstacle(vtep.address))
+        {
+            self.withheld_subnets.insert(cidr);
+            return Err(NoPath(obstacle.to_string()));
+        }
         if config.routing == Routing::Native {
             let family = if cidr.is_ipv4() { "IPv4" } else { "IPv6" };
             return Err(NoPath(format!(
@@ -522,6 +537,8 @@ impl PossiblePaths<'_> {
     /// The kind of path that packets to `cidr` take with this nexthop.
     fn path(&self, cidr: IpNetwork, nexthop: PeerNexthop) -> Path {
         match nexthop.interface {
+            // The overlay that we are migrating from uses VXLAN, and still carries the packets.
+            _ if self.underlay.previous_routes.contains(&cidr) => Path::Vxlan,
             Interface::Uplink if self.endpoint(cidr) == Some(nexthop.gateway) => Path::Direct,
             Interface::Uplink => Path::Native,
             Interface::Tunnel(_) => Path::Wireguard,

@@ -10,10 +10,12 @@ use prometheus_client::metrics::histogram::Histogram;
 
 use super::detours::Detours;
 use super::plan::Peers;
+use super::stale::StaleObjects;
 use super::underlay::{ProbeFindings, Underlay};
 use super::wireguard::devices::OwnKey;
 use super::wireguard::encryption::TunnelSummary;
 use crate::membership::sites::Transit;
+use crate::membership::source::{AbsentNodes, AddressTest};
 
 /// Upper bounds in seconds: a pass over one peer takes less than a millisecond, one over 5,000
 /// peers about 0.1 s.
@@ -33,6 +35,9 @@ pub struct ReconcilerInput {
     /// Whether the view contains every node. A membership source needs time after startup to learn
     /// about all nodes, and the reconciler deletes no kernel objects until it has.
     pub is_complete: bool,
+    pub absent_nodes: AbsentNodes,
+    /// The part of an [`OverlayReport::address_test`] at which peers have answered.
+    pub answered: AddressTest,
     /// See [`Underlay::findings`].
     pub findings: Arc<ProbeFindings>,
     /// `None` if the cluster has no relays.
@@ -40,6 +45,17 @@ pub struct ReconcilerInput {
     pub detours: Arc<Detours>,
     /// The key of this node's WireGuard devices; `None` if it has no tunnels.
     pub tunnel_key: Option<OwnKey>,
+}
+
+impl ReconcilerInput {
+    /// What to do with our objects that this input doesn't call for.
+    pub(super) fn stale_objects(&self) -> StaleObjects {
+        if self.is_complete {
+            StaleObjects::Delete
+        } else {
+            StaleObjects::Keep
+        }
+    }
 }
 
 /// The result of the passes so far.
@@ -55,6 +71,12 @@ pub struct OverlayReport {
     pub tunnels: Option<TunnelSummary>,
     /// Whether any peer needs encryption.
     pub has_untrusted_peers: bool,
+    /// Whether a pass has pinned a peer to a VPN.
+    pub may_have_pins: bool,
+    /// The peers' addresses at which an answer would open a plain path.
+    pub address_test: AddressTest,
+    /// See [`node_api::status::Status::own_changes`].
+    pub own_changes: u64,
     /// What prevented the last pass from reaching the desired state.
     pub problems: Vec<Problem>,
     /// See [`Underlay::small_mtu`].

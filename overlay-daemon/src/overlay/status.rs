@@ -133,6 +133,7 @@ pub(super) fn fill(state: &State, status: &mut Status) {
         .map(|tunnels| counters.encryption_state(tunnels));
     status.passes = report.passes;
     status.writes = report.writes;
+    status.own_changes = report.own_changes;
     let changes = report.changes.iter();
     status.changes = changes
         .map(|(kind, count)| ((*kind).to_owned(), *count))

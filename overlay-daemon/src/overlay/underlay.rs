@@ -15,11 +15,11 @@ use node_api::trust::{AddressPair, Trust};
 use node_api::{KnownAddresses, Node, Problem};
 use tracing::debug;
 
-use super::confinement::Confinement;
 use super::exits::Exits;
-use super::uplink;
+use super::plain_links::PlainLinks;
 use super::wireguard::handovers::Handovers;
 use super::wireguard::state::TunnelState;
+use super::{foreign_routes, uplink};
 use crate::system::vpn::Vpn;
 
 /// The uplink.
@@ -33,8 +33,11 @@ pub struct Underlay {
     pub endpoints: Vec<IpAddr>,
     /// `None` unless the interface belongs to a VPN.
     pub vpn: Option<Vpn>,
-    /// `None` unless the traffic between nodes must stay inside that VPN.
-    pub confinement: Option<Confinement>,
+    /// The destinations that any VPN of the host has a route to.
+    pub vpn_routes: Vec<IpNetwork>,
+    pub plain_links: Arc<PlainLinks>,
+    /// The destinations for which a route through one of the `previous_devices` precedes ours.
+    pub previous_routes: BTreeSet<IpNetwork>,
     /// The interfaces that lead out of the cluster, including the uplink.
     pub exits: Exits,
     /// The routes through this interface.
@@ -132,8 +135,8 @@ impl Underlay {
     }
 
     /// Chooses the uplink as [`uplink`] describes, and reads its properties. The VXLAN port, the
-    /// findings, the tunnel state and the handovers are left at their defaults. The reconciler
-    /// fills them in before it computes a plan.
+    /// findings, the tunnel state, the handovers and the plain links are left at their defaults.
+    /// The reconciler fills them in before it computes a plan.
     pub(super) fn select(
         handle: &mut Handle,
         config: &Config,
@@ -160,16 +163,14 @@ impl Underlay {
             })
             .collect();
         let vpn = Vpn::of(handle, &link)?;
-        let confinement = match &vpn {
-            Some(vpn) => Confinement::read(handle, config, &link.name, vpn.ranges())?,
-            None => None,
-        };
         let vpn_ranges = vpn.as_ref().map(Vpn::ranges).unwrap_or_default();
         Ok(Self {
             trust: Trust::new(config, &endpoints, &vpn_ranges),
             handovers: Arc::default(),
             vpn,
-            confinement,
+            vpn_routes: foreign_routes::through_vpns(handle, config)?,
+            plain_links: Arc::default(),
+            previous_routes: foreign_routes::through_previous_devices(handle, config)?,
             exits: Exits::read(handle, config, &link.name)?,
             index: link.index,
             name: link.name,

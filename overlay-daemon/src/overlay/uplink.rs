@@ -14,10 +14,12 @@
 use std::net::{IpAddr, SocketAddr};
 
 use base::IpFamily;
+use gossip::transit::is_private;
 use ipnetwork::IpNetwork;
 use netlink::address::Address;
 use netlink::{Handle, Link, Route, RouteFilter};
 use node_api::config::{Config, MembershipKind};
+use node_api::host::identity::StoredIdentity;
 use node_api::names::{DEVICES, is_overlay_device};
 use node_api::{KnownAddresses, Problem};
 
@@ -71,7 +73,14 @@ pub(super) fn select(
         addresses.retain(|address| needs_ipv6 && address.network.is_ipv6());
         addresses.push(chosen);
     }
-    let endpoints = endpoints(&addresses, &preferred, &current);
+    let stored = StoredIdentity::load(&config.state_dir);
+    let hints = Hints {
+        known: preferred,
+        current,
+        stored: stored.map(|stored| stored.endpoints).unwrap_or_default(),
+        defaults: default_routes(handle, link.index)?,
+    };
+    let endpoints = endpoints(&addresses, &hints);
     if endpoints.is_empty() {
         let first_step = if is_vpn(&link) {
             "connect the VPN"
@@ -85,6 +94,16 @@ pub(super) fn select(
         );
     }
     Ok((link, endpoints))
+}
+
+/// Returns the public address that a new node would choose on this link, if any.
+pub fn public_choice(handle: &mut Handle, link: u32) -> netlink::Result<Option<IpAddr>> {
+    let hints = Hints {
+        defaults: default_routes(handle, link)?,
+        ..Hints::default()
+    };
+    let choice = endpoints(&handle.addresses(Some(link))?, &hints);
+    Ok(choice.first().copied().filter(|ip| !is_private(*ip)))
 }
 
 /// Rule 1: the interface that the setting `underlay` names.
@@ -256,25 +275,76 @@ fn default_link(
     Ok(first)
 }
 
+fn default_routes(handle: &mut Handle, link: u32) -> netlink::Result<Vec<Route>> {
+    let mut routes = handle.routes(RouteFilter::link(link))?;
+    routes.retain(|route| route.dst.prefix() == 0);
+    Ok(routes)
+}
+
+/// What speaks for one of the uplink's addresses.
+#[derive(Debug, Default)]
+struct Hints {
+    /// The addresses that the membership source knows.
+    known: Vec<IpAddr>,
+    /// The addresses of the VXLAN devices.
+    current: Vec<IpAddr>,
+    /// The addresses that the node used last, also before a reboot.
+    stored: Vec<IpAddr>,
+    /// The default routes through the uplink.
+    defaults: Vec<Route>,
+}
+
 /// Picks at most one address per family, IPv4 first. Prefers an address that the membership source
 /// knows, then the address in use if it is still usable, then an address that is likely to be
 /// permanent.
-fn endpoints(addresses: &[Address], known: &[IpAddr], current: &[IpAddr]) -> Vec<IpAddr> {
+///
+/// The first result decides whether the node encrypts, so it must not depend on the order of
+/// `addresses`. It is the source address of the default route or, in doubt, a public one.
+fn endpoints(addresses: &[Address], hints: &Hints) -> Vec<IpAddr> {
+    let usable = || addresses.iter().filter(|address| is_usable(address));
+    let first_family = usable()
+        .map(|address| address.network.ip())
+        .min()
+        .map(IpFamily::of);
     let rank = |address: &&Address| {
         let ip = address.network.ip();
-        (
-            !known.contains(&ip),
-            !current.contains(&ip),
-            drawbacks(address),
-        )
+        let is_first = first_family == Some(IpFamily::of(ip));
+        let is_source = |route: &Route| is_source_of(route, address, addresses);
+        let [is_deprecated, is_secondary, is_single] = drawbacks(address);
+        [
+            !hints.known.contains(&ip),
+            !hints.current.contains(&ip),
+            is_deprecated,
+            is_secondary,
+            !hints.stored.contains(&ip),
+            is_first && !hints.defaults.iter().any(is_source),
+            is_single,
+            is_first && is_private(ip),
+        ]
     };
     let best = |family: IpFamily| {
-        let usable = addresses
-            .iter()
-            .filter(|address| IpFamily::of(address.network.ip()) == family && is_usable(address));
-        usable.min_by_key(rank).map(|address| address.network.ip())
+        let of_family = usable().filter(|address| IpFamily::of(address.network.ip()) == family);
+        of_family
+            .min_by_key(rank)
+            .map(|address| address.network.ip())
     };
     IpFamily::ALL.into_iter().filter_map(best).collect()
+}
+
+/// Whether `address` is the one of the link's `addresses` that `route` is meant for. The kernel's
+/// own choice is no guide, because it falls back to the order of the addresses.
+fn is_source_of(route: &Route, address: &Address, addresses: &[Address]) -> bool {
+    match (route.src, route.gw) {
+        (Some(source), _) => source == address.network.ip(),
+        (None, Some(IpAddr::V4(gateway))) => {
+            let has_gateway = |address: &Address| address.network.contains(gateway.into());
+            // Providers assign a /32 together with a gateway outside it.
+            let is_routed = address.network.is_ipv4() && is_single_host(address.network);
+            has_gateway(address) || is_routed && !addresses.iter().any(has_gateway)
+        }
+        // An IPv6 gateway is link-local.
+        (None, _) => false,
+    }
 }
 
 /// Returns a sort key that puts the addresses that are most likely to be permanent first. Each
@@ -288,7 +358,7 @@ fn drawbacks(address: &Address) -> [bool; 3] {
     ]
 }
 
-fn is_single_host(network: IpNetwork) -> bool {
+pub(super) fn is_single_host(network: IpNetwork) -> bool {
     network.prefix() == IpFamily::of(network.ip()).bits()
 }
 
@@ -301,5 +371,68 @@ fn is_reachable(ip: IpAddr) -> bool {
     match ip {
         IpAddr::V4(v4) => !v4.is_loopback() && !v4.is_link_local(),
         IpAddr::V6(v6) => !v6.is_loopback() && !v6.is_unicast_link_local() && !v6.is_multicast(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn choice(networks: [&str; 2], hints: &Hints) -> String {
+        let addresses = networks.map(|network| Address {
+            index: 2,
+            network: network.parse().unwrap(),
+            tentative: false,
+            duplicate: false,
+            secondary: false,
+            deprecated: false,
+            permanent: false,
+        });
+        endpoints(&addresses, hints)[0].to_string()
+    }
+
+    #[test]
+    fn order_of_the_addresses_does_not_matter() {
+        for (private, public, gateway, stored, expected) in [
+            (
+                "192.168.128.5/17",
+                "192.0.2.5/24",
+                "192.0.2.1",
+                "",
+                "192.0.2.5",
+            ),
+            (
+                "192.168.128.5/17",
+                "192.0.2.5/32",
+                "172.31.1.1",
+                "",
+                "192.0.2.5",
+            ),
+            ("192.168.128.5/17", "192.0.2.5/24", "", "", "192.0.2.5"),
+            ("fd00::5/64", "2001:db8::5/64", "fe80::1", "", "2001:db8::5"),
+            // A host behind a router, with or without a floating address.
+            ("10.0.0.5/24", "192.0.2.5/24", "10.0.0.1", "", "10.0.0.5"),
+            ("10.0.0.5/24", "192.0.2.5/32", "", "", "10.0.0.5"),
+            // A node keeps its address after a reboot.
+            (
+                "10.0.0.5/24",
+                "192.0.2.5/24",
+                "192.0.2.1",
+                "10.0.0.5",
+                "10.0.0.5",
+            ),
+        ] {
+            let default = gateway.parse().ok().map(|gateway| Route {
+                gw: Some(gateway),
+                ..Route::to("0.0.0.0/0".parse().unwrap())
+            });
+            let hints = Hints {
+                stored: stored.parse().into_iter().collect(),
+                defaults: default.into_iter().collect(),
+                ..Hints::default()
+            };
+            assert_eq!(choice([private, public], &hints), expected);
+            assert_eq!(choice([public, private], &hints), expected);
+        }
     }
 }

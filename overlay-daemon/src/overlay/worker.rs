@@ -3,13 +3,14 @@
 //! - `schedule` decides when a pass is due
 //! - `inbox` and `kernel_events` wake the thread
 //! - `passes` compares the desired state with the kernel's, and writes the differences; `changes`,
-//!   `untrusted` and `vxlan_port` are its helpers
+//!   `links`, `untrusted` and `vxlan_port` are its helpers
 //! - `standby` holds off creating the overlay while another pod network may serve the node
 //! - `reporter` publishes the results
 
 mod changes;
 mod inbox;
 mod kernel_events;
+mod links;
 mod passes;
 mod reporter;
 mod schedule;
@@ -19,10 +20,12 @@ mod tests;
 mod untrusted;
 mod vxlan_port;
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use node_api::Problem;
 use node_api::config::Config;
+use tokio::sync::oneshot;
 
 pub(super) use self::inbox::Inbox;
 use self::passes::KernelHost;
@@ -60,6 +63,10 @@ struct Wakeup {
     /// Whether another program has changed a route that overlaps the cluster CIDRs. If so, the
     /// interfaces that lead out of the cluster (see `exits`) must be read again.
     may_have_new_exits: bool,
+    /// The links through which other programs have changed routes.
+    rerouted_links: BTreeSet<u32>,
+    /// See [`Inbox::unpin_and_stop`].
+    stop: Option<oneshot::Sender<()>>,
 }
 
 struct OverlayWorker<H> {

@@ -359,6 +359,7 @@ fn program_as_flannel(size: u16, concurrent: usize) -> Result<Duration> {
                 mac,
                 dst: endpoint.into(),
                 port: None,
+                via: None,
             };
             for request in [neighbour.replace(), fdb.replace(), route.replace()] {
                 batch.push(request);

@@ -48,13 +48,10 @@ pub fn traffic_stays_in_the_vpn_and_hosts_boot_without_it() -> Result {
     // The VPN withdraws its routes, but keeps its addresses.
     home.sh("ip route flush table 52; ip -6 route flush table 52")?;
     ensure!(ping_within(client.pod.space(), web.addresses[0], PATIENCE).is_err());
-    home.sh("nft list chain inet heddle vpn-only | grep '100.64.0.0/10 counter packets [1-9]'")?;
-    wait::until(wait::TIMEOUT, "the drops in doctor", || {
-        ensure!(ping_within(client.pod.space(), web.addresses[0], PATIENCE).is_err());
+    wait::until(wait::TIMEOUT, "the outage in doctor", || {
         let findings = home.member()?.heddle("doctor --json").output()?.stdout;
-        for text in ["VPN tailscale0: ", "would have left the VPN were dropped"] {
-            ensure!(findings.contains(text), "{findings}");
-        }
+        let text = "only through the VPN tailscale0, which has no route to 100.64.0.1";
+        ensure!(findings.contains(text), "{findings}");
         Ok(())
     })?;
 
@@ -132,10 +129,10 @@ pub fn single_address_vpn_confines_traffic_but_allows_other_routes() -> Result {
             &format!("ip link set wg1 up; ip route add 10.8.0.{peer} dev wg1"),
         )?;
     }
-    wait::until(wait::TIMEOUT, "the exception", || {
+    wait::until(wait::TIMEOUT, "the path without a VPN", || {
         sh(
             host,
-            "nft list chain inet heddle vpn-only | grep 'wg1.* 10.8.0.1 accept'",
+            "bridge fdb show dev vxlan.heddle | grep 'dst 10.8.0.1 self'",
         )
     })?;
     assert_eq!(capture.stop()?.into_iter().find(is_for_container), None);
@@ -174,15 +171,10 @@ pub fn containers_keep_the_internet_during_an_outage() -> Result {
         "nft flush ruleset; iptables -P FORWARD DROP",
     )?;
     laptop.start()?;
-    expect_internet("the internet after a restart")?;
-    sh(
-        laptop.node.space(),
-        "nft list chain inet heddle vpn-only | grep 10.8.0.0/24",
-    )
-    .map(drop)
+    expect_internet("the internet after a restart").map(drop)
 }
 
-pub fn small_mtu_and_missing_underlay_are_reported() -> Result {
+pub fn small_mtu_is_reported() -> Result {
     let internet = Internet::new()?;
     let vpn = Vpn::new(Client::WgQuick)?;
     let mut server = internet.server("server", 11)?;
@@ -216,9 +208,7 @@ pub fn small_mtu_and_missing_underlay_are_reported() -> Result {
         status["ready"] == false && status["problems"].to_string().contains(remedy)
     })?;
     let findings = home.heddle("doctor --json").output()?.stdout;
-    for text in [remedy, "heddle config set underlay wg0"] {
-        ensure!(findings.contains(text), "{findings}");
-    }
+    ensure!(findings.contains(remedy), "{findings}");
     sh(home.node.space(), "ip link set wg0 mtu 1420")?;
     home.wait_ready(1).map(drop)
 }

@@ -17,7 +17,7 @@ const CONFIG: &str =
 /// Packets use the other overlay until a node deletes its routes. Pods are connected at each step,
 /// also with a strict reverse path filter on all nodes.
 pub fn old_routes_take_precedence_until_they_are_deleted() -> Result {
-    switch_nodes(&start_beside_overlay(CONFIG)?, "vxlan.heddle")
+    switch_nodes(&start_beside_overlay(CONFIG)?, "vxlan.heddle", "vxlan")
 }
 
 /// Migrates nodes whose traffic Heddle must encrypt, as it must between public addresses.
@@ -35,7 +35,7 @@ pub fn switched_nodes_encrypt_and_reach_the_others() -> Result {
             &format!("{script} /etc/heddle/nodes.toml"),
         )?;
     }
-    switch_nodes(&cluster, "wg.heddle")
+    switch_nodes(&cluster, "wg.heddle", "wireguard")
 }
 
 fn start_beside_overlay(config: &str) -> Result<Cluster> {
@@ -53,8 +53,8 @@ fn start_beside_overlay(config: &str) -> Result<Cluster> {
 }
 
 /// Deletes the old overlay's routes on one node after another, and checks that each switched node
-/// sends through `heddle_device`.
-fn switch_nodes(cluster: &Cluster, heddle_device: &str) -> Result {
+/// sends through `heddle_device`, and only then shows `heddle_path`.
+fn switch_nodes(cluster: &Cluster, heddle_device: &str, heddle_path: &str) -> Result {
     cluster.ready()?;
     let pods = cluster.pods()?;
     for switched in 0..=NODES.len() {
@@ -65,11 +65,15 @@ fn switch_nodes(cluster: &Cluster, heddle_device: &str) -> Result {
         let findings = cluster.members[1].heddle("doctor").output()?.stdout;
         ensure!(!findings.contains("another program's route"), "{findings}");
         for (index, from) in pods.iter().enumerate() {
-            let expected = if index < switched {
-                heddle_device
+            let (expected, path) = if index < switched {
+                (heddle_device, heddle_path)
             } else {
-                DEVICE
+                (DEVICE, "vxlan")
             };
+            cluster.members[index].wait_for(path, |status| {
+                let mut peers = status["peers"].as_object().into_iter().flatten();
+                peers.all(|(_, peer)| peer["path"] == path)
+            })?;
             for to in pods.iter().filter(|to| to.addresses != from.addresses) {
                 let device = device_to(from, to.addresses[0])?;
                 ensure!(device == expected, "{device} instead of {expected}");

@@ -6,7 +6,7 @@ use node_api::state_files;
 use crate::{expect_none, tree};
 
 /// The state files that no release writes yet. Empty this list after recording a release.
-const UNRELEASED: &[&str] = &[];
+const UNRELEASED: &[&str] = &["trusted-links.json"];
 
 /// The suite `compatibility` opens the recordings.
 #[test]

@@ -1,9 +1,12 @@
-//! Packets that the kernel or a guard dropped recently, and a connection tracking table that is
-//! almost full.
+//! Packets that the kernel or a guard dropped recently, clients that got no reply for that reason,
+//! and a connection tracking table that is almost full.
 //!
 //! The daemon's status counts the drops in the last ten seconds by reason. A reason is either a
 //! kind of kernel drop or a guard's name.
 
+use std::net::IpAddr;
+
+use base::{IpFamily, subnet_of, with_prefix};
 use itertools::Itertools;
 use local_node::workload;
 use node_api::Guard;
@@ -11,16 +14,20 @@ use node_api::config::Config;
 use node_api::names::DEVICE;
 use node_api::status::drops::{CHECKSUM, CONNTRACK, OUTSIDE_VPN, REVERSE_PATH, VXLAN};
 use node_api::tunnels::EncryptionMode;
+use overlay_daemon::inspect;
 
 use super::context::Context;
 use super::problem::NodeProblem;
 
 const CONNTRACK_MAX: &str = "net.netfilter.nf_conntrack_max";
+/// The most sites that are reported one by one.
+const MAX_SITES: usize = 4;
 /// The usage at which the connection tracking table is reported as almost full.
 const ALMOST_FULL_PERCENT: u64 = 90;
 
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let mut problems: Vec<_> = connection_tracking(context).into_iter().collect();
+    problems.extend(unanswered_sites(context));
     if let Some(status) = context.daemon_status() {
         // If the VPN is stopped, only the configuration still knows its interface.
         let uplink = context.uplink.as_ref().or(context.config.underlay.as_ref());
@@ -35,6 +42,51 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
         }
     }
     Some(problems)
+}
+
+/// Warns about each site whose addresses are in the cluster CIDRs, and to which the `default_route`
+/// guard has dropped replies.
+fn unanswered_sites(context: &mut Context) -> Vec<NodeProblem> {
+    let clients = match inspect::unanswered_clients(&mut context.nft) {
+        Ok(clients) => clients,
+        Err(error) => return vec![NodeProblem::unknown("dropped replies", error)],
+    };
+    let mut problems = Vec::new();
+    let site_of =
+        |client: &IpAddr| subnet_of(with_prefix(*client, IpFamily::of(*client).choose(24, 64)));
+    for client in clients.into_iter().unique_by(site_of) {
+        // A new node's pods can connect before this node knows them. By now, their route is ours.
+        let route = context.route.route_to(client).unwrap_or_default();
+        let mut peers = context
+            .daemon_status()
+            .into_iter()
+            .flat_map(|status| status.peers.values());
+        let is_of_peer = peers.any(|peer| peer.pod_cidrs.iter().any(|cidr| cidr.contains(client)));
+        let Some(route) = route.filter(|_| !is_of_peer) else {
+            continue;
+        };
+        let link = context.route.link_by_index(route.dev).unwrap_or_default();
+        let link = link.map_or_else(|| "IFACE".to_owned(), |link| link.name);
+        let gateway = route
+            .gw
+            .map(|gateway| format!(" via {gateway}"))
+            .unwrap_or_default();
+        let minutes = inspect::UNANSWERED_TIMEOUT.as_secs() / 60;
+        problems.push(NodeProblem::warning(
+            format!("guard {}", Guard::DefaultRoute.name()),
+            format!(
+                "replies to {client} were dropped in the last {minutes} minutes: that client is outside the cluster, but its address is in \"cluster_cidrs\""
+            ),
+            format!(
+                "ip route add {}{gateway} dev {link}, and add that route to the host's network configuration",
+                site_of(&client)
+            ),
+        ));
+        if problems.len() == MAX_SITES {
+            break;
+        }
+    }
+    problems
 }
 
 /// Reports an error if the connection tracking table is almost full. There is no table unless the
@@ -81,9 +133,9 @@ fn explain(reason: &str, count: u64, uplink: &str) -> Option<NodeProblem> {
             "heddle peers shows which peer loses packets, and ip -s -s link show type vxlan the kind of error",
         ),
         OUTSIDE_VPN => NodeProblem::warning(
-            format!("VPN {uplink}"),
+            "VPN",
             format!("{dropped}: they were cluster traffic, and would have left the VPN"),
-            "check that the VPN is connected, and that `heddle peers` lists the destination's host; `nft list chain inet heddle vpn-only` shows the counters",
+            "check that the VPN is connected and has its routes; `heddle status` names the peers that wait for it",
         ),
         _ => return None,
     })

@@ -1,4 +1,4 @@
-//! Whether a node that relies on a VPN for encryption keeps its traffic inside that VPN.
+//! Whether a node that relies on a VPN for encryption has had to keep packets inside that VPN.
 
 use node_api::config::Encryption;
 use node_api::status::Status;
@@ -8,6 +8,9 @@ use super::context::Context;
 use super::problem::NodeProblem;
 
 /// Returns `None` unless the host's uplink is a VPN and Heddle may send unencrypted packets.
+///
+/// Every VPN outage causes some drops, so old drops are not a problem. The `drops` check warns
+/// about recent ones.
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let config = context.config;
     // The `daemon` check reports a missing uplink.
@@ -16,31 +19,15 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
         || context
             .daemon_status()
             .is_some_and(Status::encrypts_everything);
-    if !uplink.is_vpn || encrypts_everything || context.has_kubernetes() {
+    if !uplink.is_vpn || encrypts_everything {
         return None;
     }
-    if config.underlay.is_some() {
-        return uplink
-            .is_confined
-            .then(|| past_drops(context, &uplink.name));
-    }
-    let name = &uplink.name;
-    Some(vec![NodeProblem::warning(
-        name,
-        "\"underlay\" is not set, so if this VPN stops, container traffic takes the default route unencrypted",
-        format!("if the nodes connect only through this VPN: heddle config set underlay {name}"),
-    )])
-}
-
-/// Every VPN outage causes some drops, so old drops are not a problem. The `drops` check warns
-/// about recent ones.
-fn past_drops(context: &mut Context, interface: &str) -> Vec<NodeProblem> {
-    match inspect::vpn_only_drops(&mut context.nft) {
+    Some(match inspect::vpn_only_drops(&mut context.nft) {
         Ok(0) => Vec::new(),
         Ok(count) => vec![NodeProblem::ok(
-            interface,
+            uplink.name,
             format!("{count} packets that would have left the VPN were dropped"),
         )],
         Err(error) => vec![NodeProblem::unknown("dropped packets", error)],
-    }
+    })
 }

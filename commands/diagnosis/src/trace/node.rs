@@ -118,8 +118,19 @@ impl Tracer<'_> {
 
     /// Ends the trace at the route that rejects packets to `dst`, or else at the missing route.
     fn end_without_route<T>(&mut self, dst: IpAddr) -> Step<T> {
-        if let Some(rejected) = reject_route::find(&mut self.route, "node", dst) {
-            return self.end_at(rejected);
+        if let Some(route) = reject_route::find(&mut self.route, dst) {
+            let is_stand_in = reject_route::stands_in_for_subnet(&route);
+            let mut own_subnets = self.status.iter().flat_map(|status| &status.pod_cidrs);
+            if is_stand_in && own_subnets.any(|subnet| subnet.contains(dst)) {
+                let hop = Hop::new("node", format!("route {}", route.dst), "").of_heddle();
+                let reason = "it is in this node's subnet, but the node has no pods or containers";
+                return self.end_at(hop.lost(reason, "heddle pods shows the addresses in use"));
+            }
+            // Otherwise the daemon wants a route to the subnet, or is not running.
+            let is_withheld = self.status.is_some() && self.owner(dst).is_none();
+            if !is_stand_in || is_withheld {
+                return self.end_at(reject_route::hop(&route, "node"));
+            }
         }
         let problem = self.missing_route(dst);
         self.lose(Hop::new("node", format!("route to {dst}"), ""), problem)

@@ -115,7 +115,9 @@ impl Tracer<'_> {
         let hop = Hop::new("pod", format!("route to {dst}"), "");
         let lost = match inside.route_to(dst) {
             Ok(Some(route)) => return Step::Continue(route),
-            Ok(None) => match reject_route::find(inside, "pod", dst) {
+            Ok(None) => match reject_route::find(inside, dst)
+                .map(|route| reject_route::hop(&route, "pod"))
+            {
                 Some(rejected) => rejected,
                 None => hop.lost(
                     format!("the {workload} has no route to {dst}"),

@@ -4,33 +4,39 @@ use std::cmp::Reverse;
 use std::net::IpAddr;
 
 use netlink::{Handle, RejectRoute, RejectType};
-use node_api::names::{OWN_CIDR_METRIC, PROTOCOL};
+use node_api::names::{PROTOCOL, SUBNET_METRIC};
 
 use super::result::Hop;
 
-/// Builds the hop for a blackhole, unreachable or prohibit route that matches `dst`, if there is
-/// one. All tables are searched. The longest prefix wins, then the lowest metric.
-pub fn find(handle: &mut Handle, place: &str, dst: IpAddr) -> Option<Hop> {
+/// The blackhole, unreachable or prohibit route that matches `dst`, if there is one. All tables are
+/// searched. The longest prefix wins, then the lowest metric.
+pub fn find(handle: &mut Handle, dst: IpAddr) -> Option<RejectRoute> {
     // These routes only refine the cause. On error, callers still report that there is no route.
     let routes = handle.reject_routes().ok()?;
     let matching = routes
         .into_iter()
         .filter(|route| route.dst.is_ipv4() == dst.is_ipv4() && route.dst.contains(dst));
-    let route = matching.min_by_key(|route| (Reverse(route.dst.prefix()), route.priority))?;
+    matching.min_by_key(|route| (Reverse(route.dst.prefix()), route.priority))
+}
+
+/// Whether the daemon has put this route behind the one that leads to a node's subnet.
+pub fn stands_in_for_subnet(route: &RejectRoute) -> bool {
+    route.protocol == PROTOCOL && route.priority == SUBNET_METRIC
+}
+
+/// Builds the hop at which `route` drops the packet.
+pub fn hop(route: &RejectRoute, place: &str) -> Hop {
     let is_ours = route.protocol == PROTOCOL;
     let hop = Hop::new(place, format!("route {}", route.dst), "").with_ours(is_ours);
-    // The daemon adds reject routes for its own pod CIDRs, and for addresses that need encryption.
-    // The metric tells the two kinds apart.
-    if is_ours && route.priority == OWN_CIDR_METRIC {
-        let reason = "it is in this node's subnet, but the node has no pods or containers";
-        return Some(hop.lost(reason, "heddle pods shows the addresses in use"));
-    }
-    if is_ours {
+    if stands_in_for_subnet(route) {
+        let reason = "it is in the subnet of a node that is absent, or to which there is no path";
+        hop.lost(reason, "heddle status shows the node and the cause")
+    } else if is_ours {
         let reason = "packets to it must be encrypted, but there is no tunnel to its node";
-        let remedy = "heddle doctor names the cause";
-        return Some(hop.lost(reason, remedy));
+        hop.lost(reason, "heddle doctor names the cause")
+    } else {
+        hop.lost(reason(route), remedy(route))
     }
-    Some(hop.lost(reason(&route), remedy(&route)))
 }
 
 /// What another program's route does with the packet.

@@ -113,10 +113,13 @@ impl<'a> Tracer<'a> {
     /// if there is no route.
     fn pass_uplink(&mut self, to: IpAddr) -> Step {
         let Some(route) = self.read_route(to)? else {
-            let hop = reject_route::find(&mut self.route, "underlay", to).unwrap_or_else(|| {
-                let hop = Hop::new("underlay", format!("route to {to}"), "");
-                hop.lost(format!("the node has no route to {to}"), "ip route show")
-            });
+            let rejecting = reject_route::find(&mut self.route, to);
+            let hop = rejecting
+                .map(|route| reject_route::hop(&route, "underlay"))
+                .unwrap_or_else(|| {
+                    let hop = Hop::new("underlay", format!("route to {to}"), "");
+                    hop.lost(format!("the node has no route to {to}"), "ip route show")
+                });
             return self.pass(hop);
         };
         let Some(dev) = self.link(route.dev).cloned() else {

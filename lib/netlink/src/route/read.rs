@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use base::IpFamily;
 use ipnetwork::IpNetwork;
-use netlink_packet_route::route::{RouteAttribute, RouteMessage, RouteProtocol};
+use netlink_packet_route::route::{RouteAttribute, RouteFlags, RouteMessage, RouteProtocol};
 use nix::errno::Errno;
 use nix::libc::{
     RTA_DST, RTA_GATEWAY, RTA_METRICS, RTA_MULTIPATH, RTA_OIF, RTA_PREFSRC, RTA_PRIORITY,
@@ -78,18 +78,55 @@ pub(crate) fn lookup(
     destination: IpAddr,
     condition: Option<RouteAttribute>,
 ) -> Result<Option<ResolvedRoute>> {
+    let mut message = query(destination);
+    message.attributes.extend(condition);
+    Ok(ask(socket, &message, destination, parse_resolved)?.flatten())
+}
+
+/// The table entry and the path that the kernel selects for a packet from this host's address
+/// `source` to `destination`. Returns `None` if the destination is unreachable.
+pub(crate) fn matching(
+    socket: &mut Socket,
+    source: IpAddr,
+    destination: IpAddr,
+) -> Result<Option<Route>> {
+    let mut message = query(destination);
+    message.header.source_prefix_length = IpFamily::of(source).bits();
+    message
+        .attributes
+        .push(RouteAttribute::Source(source.into()));
+    let Some(resolved) = ask(socket, &message, destination, parse_resolved)?.flatten() else {
+        return Ok(None);
+    };
+    message.header.flags = RouteFlags::FibMatch;
+    let paths = ask(socket, &message, destination, parse)?.unwrap_or_default();
+    // Without `nexthop_compat_mode`, a route with a nexthop object names no link.
+    let is_selected = |path: &Route| path.dev.is_none_or(|dev| dev == resolved.dev);
+    Ok(paths.into_iter().find(is_selected).map(|path| Route {
+        dev: Some(resolved.dev),
+        ..path
+    }))
+}
+
+fn query(destination: IpAddr) -> RouteMessage {
     let mut message = RouteMessage::default();
     message.header.address_family = destination.into();
     message.header.destination_prefix_length = IpFamily::of(destination).bits();
+    message.attributes = vec![RouteAttribute::Destination(destination.into())];
     message
-        .attributes
-        .push(RouteAttribute::Destination(destination.into()));
-    message.attributes.extend(condition);
+}
+
+/// Sends a lookup and parses the reply; `None` if the destination is unreachable.
+fn ask<T>(
+    socket: &mut Socket,
+    query: &RouteMessage,
+    destination: IpAddr,
+    parse: fn(&[u8]) -> Result<T>,
+) -> Result<Option<T>> {
     let object = || format!("route to {destination}");
-    match socket.get(RTM_GETROUTE, &emit(&message), object, parse_resolved) {
-        Ok(route) => Ok(route.flatten()),
+    match socket.get(RTM_GETROUTE, &emit(query), object, parse) {
         Err(error) if error.errno().is_some_and(is_unreachable) => Ok(None),
-        Err(error) => Err(error),
+        reply => reply,
     }
 }
 

@@ -11,6 +11,7 @@ fn row(dev: u32, last: u8, dst: &str) -> FdbEntry {
         mac: mac(last),
         dst: addr(dst),
         port: None,
+        via: None,
     }
 }
 
@@ -52,6 +53,21 @@ pub fn fdb_entry_is_created_replaced_and_deleted() {
             &format!("delete FDB entry 02:00:00:00:00:22 of link {dev}"),
         );
     }
+}
+
+pub fn fdb_entry_names_a_link_and_is_deleted_after_that_link() {
+    let mut host = handle();
+    let dev = make_vxlan(&mut host, "vx4", 1, "192.0.2.1");
+    let pinned = FdbEntry {
+        via: Some(make_bridge(&mut host, "br0")),
+        ..row(dev, 1, "192.0.2.2")
+    };
+    accept(&mut host, pinned.replace());
+    assert_eq!(bridge("fdb show dev vx4")[0]["viaIf"], "br0");
+    sh("ip link delete br0");
+    assert_eq!(host.fdb(dev).unwrap(), [pinned]);
+    accept(&mut host, pinned.delete());
+    assert_eq!(host.fdb(dev).unwrap(), []);
 }
 
 pub fn fdb_entries_of_other_devices_are_not_listed() {
@@ -119,6 +135,7 @@ pub fn five_thousand_fdb_entries_are_created_and_listed() {
                 mac,
                 dst: [10, 0, a, b].into(),
                 port: None,
+                via: None,
             }
         })
         .collect();

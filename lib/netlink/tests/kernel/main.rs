@@ -121,6 +121,7 @@ fn main() -> ExitCode {
         cases!(
             fdb,
             fdb_entry_is_created_replaced_and_deleted,
+            fdb_entry_names_a_link_and_is_deleted_after_that_link,
             fdb_entries_of_other_devices_are_not_listed,
             peer_of_the_other_address_family_is_rejected,
             five_thousand_fdb_entries_are_created_and_listed

@@ -70,6 +70,7 @@ pub fn each_kind_of_change_sends_an_event() {
         mac: mac(8),
         dst: addr("192.0.2.8"),
         port: None,
+        via: None,
     };
     let nexthop = Nexthop {
         id: 5,

@@ -12,5 +12,5 @@ pub const VXLAN: &str = "vxlan";
 /// Frames dropped by the `bridge` plugin's source check. The other guards use [their own
 /// names](crate::Guard::name) as keys.
 pub const SOURCE_CHECK: &str = "source_check";
-/// Packets between nodes that would have bypassed the VPN named in the `underlay` setting.
+/// VXLAN packets that would have bypassed the VPN through which their peer is reached.
 pub const OUTSIDE_VPN: &str = "outside_vpn";

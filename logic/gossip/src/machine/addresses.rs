@@ -1,11 +1,16 @@
-//! This node's own addresses: recognizing them, and publishing changes to them.
+//! This node's own addresses: recognizing them, publishing changes to them, and testing which peers
+//! it reaches from them.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use rand::seq::IteratorRandom;
 
 use super::Machine;
 use super::families::joined_address;
 use crate::interface::{Settings, Time};
 use crate::node::Reach;
+use crate::parts::nat::MAX_PINGS_PER_ROUND;
 use crate::record::Identity;
 use crate::transit::{Lane, NodeId};
 
@@ -47,6 +52,29 @@ impl Machine {
         }
         self.settings.endpoints = endpoints;
         self.publish_addresses(now);
+        self.ping_tested_addresses(now);
+    }
+
+    /// The addresses of the last [`crate::Input::TestAddresses`] at which a peer has answered.
+    pub fn answered_addresses(&self) -> &BTreeSet<IpAddr> {
+        self.address_tests.answered()
+    }
+
+    /// Pings a random selection of the tested addresses that have not answered yet.
+    pub(super) fn ping_tested_addresses(&mut self, now: Time) {
+        let pending = self.address_tests.pending();
+        if pending.is_empty() {
+            return;
+        }
+        let targets = self.roster.peer_records().flat_map(|peer| {
+            let addresses = peer.node.endpoints.iter().copied();
+            let addresses = addresses.chain(peer.reach().public());
+            let tested = addresses.filter(|ip| pending.contains(ip));
+            tested.map(|ip| (peer.id(), SocketAddr::new(ip, peer.address.port())))
+        });
+        for (id, address) in targets.sample(&mut self.rng, MAX_PINGS_PER_ROUND) {
+            self.transmit(address, address.ip(), &self.ping(id, address, now));
+        }
     }
 
     pub(super) fn set_public_address(&mut self, address: IpAddr, now: Time) {

@@ -27,6 +27,7 @@ impl Machine {
         self.roster.refresh_liveness(&mut self.swim, now);
         self.repeat_checks(now);
         self.run_nat_round(now);
+        self.ping_tested_addresses(now);
         self.fill_seats(now);
         // The monotonic clock counts from the start of this process.
         if now.monotonic > RESTORED_RECORD_TIMEOUT {

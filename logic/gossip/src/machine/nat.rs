@@ -217,6 +217,9 @@ impl Machine {
             self.end_check(sender, Some(challenge.sent), now);
             return;
         }
+        if record.is_at(pinged.ip()) {
+            self.address_tests.note_answer(pinged.ip(), challenge.sent);
+        }
         let published = record.address;
         if pinged == published {
             // The peer answers at its public address. Drop its LAN address if that has gone silent.

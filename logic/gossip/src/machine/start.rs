@@ -17,6 +17,7 @@ use crate::keyring::Keyring;
 use crate::limits::is_plausible_session;
 use crate::node::{Node, Reach};
 use crate::owner::{Owner, OwnerSettings, StoredClaim};
+use crate::parts::address_tests::AddressTests;
 use crate::parts::change::ElectorChange;
 use crate::parts::checks::LivenessChecks;
 use crate::parts::conflicts::NameConflicts;
@@ -120,6 +121,7 @@ impl Machine {
             discovery: DiscoveryTimer::new(now),
             nat: Nat::new(state.site, now.monotonic),
             checks: LivenessChecks::default(),
+            address_tests: AddressTests::default(),
             conflicts: NameConflicts::new(previous_address, now),
             outdated: OutdatedPeers::default(),
             installation: Installation::new(state.arrival),

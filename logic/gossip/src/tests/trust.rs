@@ -1,4 +1,5 @@
-//! Tests the `is_trusting` flag, which a record carries in the lowest bit of its version.
+//! Tests the `is_trusting` flag, which a record carries in the lowest bit of its version, and the
+//! tests of peers' addresses.
 
 use super::*;
 
@@ -48,4 +49,23 @@ fn odd_version_of_a_node_without_the_bit_is_not_trusting() {
     let mut record = record("node-6", 6, 1, 6);
     record.version += 1;
     assert!(!record.is_trusting());
+}
+
+#[test]
+fn address_counts_as_answered_only_after_a_reply_to_the_current_test() {
+    let mut net = start_pair();
+    let tested = std::collections::BTreeSet::from([address(1).ip()]);
+    net.command(0, Input::TestAddresses(tested.clone()));
+    net.run(1);
+    assert_eq!(net.nodes[&0].answered_addresses(), &tested);
+
+    net.command(1, Input::Flush);
+    net.nodes.remove(&1);
+    net.command(0, Input::TestAddresses(tested.clone()));
+    net.run(20);
+    assert!(net.nodes[&0].answered_addresses().is_empty());
+
+    net.start(1, &["k"]);
+    net.run(3);
+    assert_eq!(net.nodes[&0].answered_addresses(), &tested);
 }

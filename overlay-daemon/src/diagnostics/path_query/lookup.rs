@@ -13,7 +13,7 @@ use netlink::{Handle, Link, Route, RouteFilter, nft};
 use node_api::Problem;
 use node_api::channel::path_query::{InterfaceState, PathQuery, PathReply, PodState, RouteTarget};
 use node_api::config::Config;
-use node_api::names::{DEVICES, PROTOCOL, TUNNELS};
+use node_api::names::{DEVICES, PROTOCOL, SUBNET_METRIC, TUNNELS};
 use node_host::forwarding;
 use node_host::leases::leases;
 use node_host::tables::TABLE;
@@ -61,11 +61,13 @@ fn logged<T>(result: Result<T, impl Display>) -> Option<T> {
         .ok()
 }
 
-/// Whether a route rejects the packets to `dst`.
+/// Whether a route rejects the packets to `dst`. Our own route for a node's subnet doesn't count: it
+/// only takes effect if the proper route is missing.
 fn is_rejected(handle: &mut Handle, dst: IpAddr) -> netlink::Result<bool> {
     let routes = handle.reject_routes()?;
     Ok(routes
         .iter()
+        .filter(|route| (route.protocol, route.priority) != (PROTOCOL, SUBNET_METRIC))
         .any(|route| route.dst.is_ipv4() == dst.is_ipv4() && route.dst.contains(dst)))
 }
 

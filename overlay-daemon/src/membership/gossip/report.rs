@@ -23,7 +23,7 @@ use super::warnings::{
 use super::{evidence, nat};
 use crate::membership::ABOUT_GOSSIP;
 use crate::membership::reachability::AnsweringPeers;
-use crate::membership::source::{Membership, Outage, PeerLiveness};
+use crate::membership::source::{AbsentNodes, Membership, Outage, PeerLiveness};
 use crate::system::name_conflict;
 
 /// Time for a node to learn about all others. In simulation, 1,000 nodes that start at once need
@@ -40,17 +40,22 @@ pub(super) fn membership(
     now: Time,
 ) -> Membership {
     let name = &config.node_name;
+    let peers = || gossip.nodes().filter(|member| member.node.name != *name);
     match gossip.name_conflict() {
         _ if gossip.is_removed(gossip.record().key) => return excluded(removed()),
         Some(NameConflict::CloneOf(at)) => return excluded(name_conflict::clone_of(name, at.ip())),
         Some(NameConflict::LostTo(at)) => return excluded(name_conflict::duplicate(name, at)),
-        // The default membership is "not known yet", which leaves the kernel state alone while the
+        // The default membership is "not known yet", which leaves the paths alone while the
         // original node may still be running.
-        _ if gossip.may_be_clone() => return Membership::default(),
+        _ if gossip.may_be_clone() => {
+            return Membership {
+                absent_nodes: absent_nodes(peers().map(|peer| (&peer.node, peer.slot)), config),
+                ..Membership::default()
+            };
+        }
         _ => {}
     }
     // Only nodes with the same ranges can read each other's gossip.
-    let peers = || gossip.nodes().filter(|member| member.node.name != *name);
     if peers().all(|peer| peer.state != Liveness::Alive)
         && let Some(problem) = contradiction(peers().map(|peer| (&peer.node, peer.slot)), config)
     {
@@ -97,6 +102,17 @@ pub(super) fn membership(
         .relayed_port(config)
         .map(|_| Arc::new(nat::transit(gossip, &electors, &membership)));
     membership
+}
+
+/// Lists `peers`, given with their slots, as absent. Skips those whose subnets were not granted.
+pub(super) fn absent_nodes<'a>(
+    peers: impl Iterator<Item = (&'a Node, Option<u32>)>,
+    config: &Config,
+) -> AbsentNodes {
+    peers
+        .filter(|(node, slot)| ungranted_cidr(node, *slot, config).is_none())
+        .map(|(node, _)| (node.name.clone(), node.pod_cidrs.clone()))
+        .collect()
 }
 
 /// Notes about having a single elector, and about an unfinished key rotation.
@@ -191,6 +207,8 @@ fn add_peers(
                 membership.outages.insert(name.clone(), outage);
             }
             if is_replaced() || (silence > grace && !may_relay) {
+                let subnets = member.node.pod_cidrs.clone();
+                membership.absent_nodes.insert(name.clone(), subnets);
                 continue;
             }
             if reachability.is_answering(name) {

@@ -46,11 +46,14 @@ pub(super) async fn use_kept_cidrs(
         .map(|claim| claim.slot)
         .filter(|slot| *slot < config.slots() && super::keeps_slots(config));
     if let Some(slot) = slot {
-        out.send_replace(Membership {
-            is_known: true,
-            own_cidrs: config.cidrs_of_slot(slot),
-            may_assign_addresses: true,
-            ..Membership::default()
+        out.send_modify(|membership| {
+            *membership = Membership {
+                is_known: true,
+                own_cidrs: config.cidrs_of_slot(slot),
+                may_assign_addresses: true,
+                absent_nodes: std::mem::take(&mut membership.absent_nodes),
+                ..Membership::default()
+            };
         });
     }
     std::future::pending().await

@@ -1,24 +1,60 @@
-//! The `default_route` guard. If the route to a pod's node or bridge is missing, packets for that
-//! pod must not follow the default route out of the cluster.
+//! The rules of the `default_route` guard. Pods' packets for cluster addresses that belong to no
+//! known node must not follow the default route out of the cluster. For known nodes, the routes in
+//! `subnet_routes` see to that.
 //!
 //! We filter in the forward hook, because the alternatives do harm. An unreachable route for the
 //! cluster CIDR would cut the host off from a site that overlaps it, a routing rule would slow down
 //! all of the host's lookups, and a NAT chain misses established connections.
 
-use ipnetwork::IpNetwork;
-use netlink::nft::{Expr, Hook, IpFamily, Op};
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use netlink::nft::{
+    Concatenation, DynamicSet, Expr, Handle, Hook, IpFamily, KeyPart, Op, Transaction, Type,
+};
 use node_api::Guard;
 use node_api::names::{DEVICE, TUNNEL};
+use node_host::tables::TABLE;
 
 use super::direct_access::FORWARD;
 use super::rules::FirewallRules;
 use super::{Firewall, PEERS};
+use crate::nft::AddressSet;
 
 /// The chain for the packets that [`Firewall::leaving`] matches.
 const LEAVING: &str = "leaving";
-pub(super) const CHAINS: [(&str, Option<Hook>); 1] = [(LEAVING, None)];
+/// The chain for those of them that are the cluster's own.
+const STRAYING: &str = "straying";
+pub(super) const CHAINS: [(&str, Option<Hook>); 2] = [(STRAYING, None), (LEAVING, None)];
+
+/// The addresses to which the guard has dropped replies. Somebody has connected from such an
+/// address, so it is in use outside the cluster.
+const UNANSWERED: AddressSet = AddressSet("unanswered4", "unanswered6");
+/// How long an address stays in that set after the last reply.
+pub const UNANSWERED_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+const MAX_UNANSWERED: u32 = 1024;
+
+/// The clients to which the guard has dropped replies within [`UNANSWERED_TIMEOUT`].
+pub fn unanswered_clients(nft: &mut Handle) -> netlink::Result<BTreeSet<IpAddr>> {
+    UNANSWERED.read(nft, TABLE)
+}
 
 impl Firewall {
+    pub(super) fn add_unanswered_sets(&self, transaction: &mut Transaction) {
+        if self.exits.0.is_empty() {
+            return;
+        }
+        for family in IpFamily::ALL {
+            transaction.add_dynamic_set(&DynamicSet {
+                name: UNANSWERED.name(family),
+                key: Type::address(family),
+                size: MAX_UNANSWERED,
+                timeout: Some(UNANSWERED_TIMEOUT),
+            });
+        }
+    }
+
     /// Adds the guard's rules. Call this before adding the `direct_access` guard, whose accept
     /// rules in the same base chain would otherwise bypass ours.
     pub(super) fn add_default_route_guard(&self, rules: &mut FirewallRules) {
@@ -42,37 +78,53 @@ impl Firewall {
                 rules.add(LEAVING, bridged, Expr::return_from_chain());
             }
         }
-        // Only drop the cluster's own traffic, because the host may be a router to a site whose
-        // addresses overlap the cluster CIDRs.
-        let mut of_cluster = vec![
+        for packets in self.of_cluster() {
+            rules.add(LEAVING, packets, Expr::goto(STRAYING));
+        }
+        // A Service can send any client to a pod of an unknown node. Other destination NAT belongs
+        // to other programs, or leads to this node's own pods.
+        if self.may_have_service_proxy {
+            rules.add(
+                LEAVING,
+                Expr::ct_direction_reply(),
+                Expr::return_from_chain(),
+            );
+            rules.add(LEAVING, Expr::ct_status_dnat(), Expr::goto(STRAYING));
+        }
+
+        // Drop probes without reporting them: it is normal for peers to probe a new node before
+        // that node has configured its overlay addresses.
+        let probes = Expr::udp_destination_port(self.probe_port);
+        rules.add(STRAYING, probes, Expr::drop_packet());
+        for family in IpFamily::ALL {
+            let client = Concatenation::new(family, &[KeyPart::Destination]);
+            let record = client.record(UNANSWERED.name(family), &[], UNANSWERED_TIMEOUT);
+            // Skip established connections: their clients are the pods of a node that has left.
+            let first_replies = Expr::ct_direction_reply().then(Expr::ct_status_unassured());
+            rules.add(STRAYING, first_replies, record);
+        }
+        rules.drop(STRAYING, Expr::default(), Guard::DefaultRoute);
+    }
+
+    /// Matches the packets of this node's pods and of its peers. The host may also forward packets
+    /// of other containers, or be a router to a site whose addresses overlap the cluster CIDRs.
+    fn of_cluster(&self) -> Vec<Expr> {
+        let mut packets = vec![
             Expr::input_interface(&self.bridge, Op::Equal),
             Expr::input_interface_prefix(DEVICE, Op::Equal),
             Expr::input_interface_prefix(TUNNEL, Op::Equal),
-            // Connections to published ports and Services.
-            Expr::ct_status_dnat(),
         ];
-        let from_pods = |range: &IpNetwork| Expr::source(*range, Op::Equal);
-        of_cluster.extend(self.cluster_cidrs.iter().map(from_pods));
-        for packets in of_cluster {
-            // Drop probes without reporting them: it is normal for peers to probe a new node before
-            // that node has configured its overlay addresses.
-            let probes = packets
-                .clone()
-                .then(Expr::udp_destination_port(self.probe_port));
-            rules.add(LEAVING, probes, Expr::drop_packet());
-            rules.drop(LEAVING, packets, Guard::DefaultRoute);
+        // A peer on a direct path can learn this node's subnet before this node does.
+        for &range in &self.cluster_cidrs {
+            let from_pods = self.on_uplink().then(Expr::source(range, Op::Equal));
+            packets.push(from_pods.then(Expr::ct_status_without_dnat()));
         }
+        packets
     }
 
     /// Exempts connections that leave the cluster through an exit from the source NAT in `chain`.
     /// The host can then reach an overlapping site from its own address.
-    ///
-    /// Does nothing if traffic is confined to a VPN. In that case `vpn_only` must drop these
-    /// connections, and it recognises them by their translated source address.
     pub(super) fn skip_leaving(&self, rules: &mut FirewallRules, chain: &'static str) {
-        if self.confinement.is_some() {
-            return;
-        }
         for packets in self.leaving() {
             rules.add(chain, packets, Expr::return_from_chain());
         }

@@ -9,6 +9,8 @@
 //! broadcasts and multicasts. The VXLAN port is *replaced* while another process holds it: the
 //! devices then listen on another port, and these rules redirect peers' packets there.
 
+use std::net::IpAddr;
+
 use netlink::nft::{Expr, Hook, IpFamily, Op};
 use node_api::Guard;
 use node_api::names::{DEVICE, TUNNEL};
@@ -38,7 +40,7 @@ impl Firewall {
         self.add_dispatch(rules);
         self.add_uplink_check(rules);
         self.add_vxlan_check(rules);
-        if self.tunnel_port.is_some() {
+        if !matches!(self.endpoints[..], [IpAddr::V4(_)]) {
             // An IPv6 socket keeps sending from its address even after the host has lost that
             // address. Drop VXLAN packets with such a source. Otherwise, a host that has moved to
             // another network would send unencrypted packets there until the next pass.

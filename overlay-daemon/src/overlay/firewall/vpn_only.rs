@@ -1,21 +1,20 @@
-//! Keeps the traffic between nodes inside the VPN that the setting `underlay` names.
+//! Keeps the VXLAN packets for pinned peers inside the VPNs, until the daemon notices a lost route.
 //!
-//! Without this chain, three kinds of packets would follow the default route unencrypted: packets
-//! for a peer whose routes are gone, packets for this node's pods while the bridge doesn't exist,
-//! and VXLAN packets after the VPN has withdrawn its routes. Unreachable routes would stop them
-//! too, but would also block the host's other traffic to these ranges.
+//! Each pinned FDB entry names its VPN too, which also holds while this table is missing. This chain
+//! covers the rest: IPv6, for which the kernel doesn't enforce that link, and multicast.
 
-use netlink::nft::{Expr, Handle, Hook, Op};
-use node_api::names::{DEVICE, TUNNEL};
+use netlink::nft::{Expr, Handle, Hook, IpFamily, Op};
 use node_host::tables::TABLE;
 
 use super::Firewall;
 use super::rules::FirewallRules;
+use crate::nft::AddressSet;
 
 pub const VPN_ONLY: &str = "vpn-only";
-/// Runs after source NAT, which gives the host's own connections to pods an address from its pod
-/// CIDR.
+/// Runs after all rules that can change a packet's route.
 pub(super) const CHAINS: [(&str, Option<Hook>); 1] = [(VPN_ONLY, Some(Hook::LAST_POSTROUTING))];
+/// Holds [`Firewall::pinned`]. Only a node with pinned peers has this set.
+pub(super) const PINNED: AddressSet = AddressSet("pinned4", "pinned6");
 
 /// The number of packets that the chain has dropped since the table was written.
 pub fn vpn_only_drops(nft: &mut Handle) -> netlink::Result<u64> {
@@ -25,47 +24,26 @@ pub fn vpn_only_drops(nft: &mut Handle) -> netlink::Result<u64> {
 
 impl Firewall {
     pub(super) fn add_vpn_only(&self, rules: &mut FirewallRules) {
-        let Some(confinement) = &self.confinement else {
+        if self.vpns.is_empty() {
             return;
-        };
-        for permitted in [
-            Expr::output_interface(&self.uplink, Op::Equal),
-            Expr::output_interface(&self.bridge, Op::Equal),
-            Expr::output_interface("lo", Op::Equal),
-            Expr::output_interface_prefix(DEVICE, Op::Equal),
-            Expr::output_interface_prefix(TUNNEL, Op::Equal),
-        ] {
-            rules.add(VPN_ONLY, permitted, Expr::accept());
         }
-        for (interface, destination) in &confinement.exceptions {
-            let routed = Expr::output_interface(interface, Op::Equal)
-                .then(Expr::destination(*destination, Op::Equal));
-            rules.add(VPN_ONLY, routed, Expr::accept());
+        for vpn in &self.vpns {
+            rules.add(
+                VPN_ONLY,
+                Expr::output_interface(vpn, Op::Equal),
+                Expr::accept(),
+            );
         }
-        for &range in &confinement.vpn_ranges {
-            let to_member = self.vxlan().then(Expr::destination(range, Op::Equal));
-            rules.add(VPN_ONLY, to_member.counted(), Expr::drop_packet());
+        for family in IpFamily::ALL {
+            let to_pinned = self
+                .vxlan()
+                .then(Expr::destination_in_set(family, PINNED.name(family)));
+            rules.add_for_port(
+                VPN_ONLY,
+                self.vxlan_port,
+                to_pinned.counted(),
+                Expr::drop_packet(),
+            );
         }
-        for packets in self.between_pods() {
-            rules.add(VPN_ONLY, packets.counted(), Expr::drop_packet());
-        }
-    }
-
-    /// Matches packets from this node's pods to the cluster, and from other nodes to this node's
-    /// pods.
-    fn between_pods(&self) -> Vec<Expr> {
-        let mut packets = Vec::new();
-        for &range in &self.cluster_cidrs {
-            let to_cluster = || Expr::destination(range, Op::Equal);
-            // Peers can learn a new pod CIDR before this node does.
-            for device in [DEVICE, TUNNEL] {
-                packets.push(Expr::input_interface_prefix(device, Op::Equal).then(to_cluster()));
-            }
-            for &own in self.pod_cidrs.iter().filter(|own| range.contains(own.ip())) {
-                packets.push(Expr::source(own, Op::Equal).then(to_cluster()));
-                packets.push(Expr::destination(own, Op::Equal));
-            }
-        }
-        packets
     }
 }

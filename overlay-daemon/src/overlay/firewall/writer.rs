@@ -9,14 +9,14 @@ use ipnetwork::IpNetwork;
 use node_host::tables::TABLE;
 use tracing::{info, warn};
 
-use super::{Extras, Firewall, PEERS, detoured, to_nodes};
+use super::{Extras, Firewall, PEERS, detoured, to_nodes, vpn_only};
 use crate::nft::{ManagedTable, SetWriter, lacks_feature};
 use crate::overlay::stale::StaleObjects;
 
 #[derive(Debug)]
 pub struct TableWriter<T> {
     /// Identifies the rules by [`Firewall::rules_id`].
-    writer: SetWriter<T, String, 2>,
+    writer: SetWriter<T, String, 3>,
     /// The optional rules to write. Lowered when the kernel turns out to lack a module.
     extras: Extras,
     /// The detoured CIDRs in the table, while it is intact.
@@ -26,7 +26,7 @@ pub struct TableWriter<T> {
 impl<T: ManagedTable> TableWriter<T> {
     pub fn new(table: T) -> Self {
         Self {
-            writer: SetWriter::new(table, [PEERS, to_nodes::ENCRYPTED]),
+            writer: SetWriter::new(table, [PEERS, to_nodes::ENCRYPTED, vpn_only::PINNED]),
             extras: Extras::Log,
             detoured: BTreeSet::new(),
         }
@@ -35,9 +35,13 @@ impl<T: ManagedTable> TableWriter<T> {
     /// Writes the differences and returns the number of transactions. If the kernel lacks a module,
     /// retries with fewer optional rules.
     pub fn write(&mut self, desired: &Firewall, stale: StaleObjects) -> netlink::Result<usize> {
-        let mut wanted = [desired.peers.clone(), desired.encrypted_nodes.clone()];
+        let mut wanted = [
+            desired.peers.clone(),
+            desired.encrypted_nodes.clone(),
+            desired.pinned.clone(),
+        ];
         if stale == StaleObjects::Keep {
-            let [peers, encrypted_nodes] = self.writer.last_written()?;
+            let [peers, encrypted_nodes, ..] = self.writer.last_written()?;
             wanted[0].extend(peers.difference(&desired.refused));
             // Otherwise, after a restart, pods would send unencrypted packets to the nodes that the
             // daemon doesn't know yet.
@@ -76,7 +80,8 @@ impl<T: ManagedTable> TableWriter<T> {
         stale: StaleObjects,
     ) -> netlink::Result<usize> {
         let current = self.writer.current(&desired.rules_id);
-        let Some([peers, encrypted_nodes]) = current.filter(|_| self.detoured == desired.detoured)
+        let Some([peers, encrypted_nodes, pinned]) =
+            current.filter(|_| self.detoured == desired.detoured)
         else {
             return self.write(desired, stale);
         };
@@ -90,7 +95,10 @@ impl<T: ManagedTable> TableWriter<T> {
             StaleObjects::Keep => &desired.encrypted_nodes - encrypted_nodes,
             StaleObjects::Delete => &desired.encrypted_nodes ^ encrypted_nodes,
         };
-        match self.writer.try_toggle(&[changed_peers, changed_nodes]) {
+        match self
+            .writer
+            .try_toggle(&[changed_peers, changed_nodes, &desired.pinned ^ pinned])
+        {
             Some(has_changed) => Ok(report(has_changed)),
             None => self.write(desired, stale),
         }

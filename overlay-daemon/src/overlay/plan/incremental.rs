@@ -112,6 +112,7 @@ impl Desired {
         self.firewall.remove(&peer.endpoints);
         for cidr in &peer.pod_cidrs {
             self.firewall.detoured.remove(cidr);
+            self.withheld_subnets.remove(cidr);
         }
         self.remove_node_routes(peer);
         self.tunnel_peers.remove(&peer.name);

@@ -38,10 +38,12 @@ impl Protection {
         let handover = underlay.handovers.get(&peer.name).copied().filter(applies);
         // If the peer is trusted, also allow plain packets to its on-link addresses, even to a
         // global IPv6 address. Such packets don't leave the LAN.
-        let is_plain = |ip: &IpAddr| match cause {
-            None => underlay.trust.covers(*ip) || underlay.is_on_link(*ip),
+        let is_trusted = |ip: IpAddr| match cause {
+            None => underlay.trust.covers(ip) || underlay.is_on_link(ip),
             Some(_) => handover.is_some(),
         };
+        let is_plain =
+            |ip: &IpAddr| is_trusted(*ip) && underlay.plain_links.obstacle(*ip).is_none();
         let missing_key = if underlay.tunnels.is_none() {
             Some(PendingEncryption::OwnKey)
         } else {

@@ -88,12 +88,6 @@ pub(super) fn apply_routes(
         Encryption::Auto => subnets.iter().copied().collect(),
     };
     cidrs.extend(mode.relayed_port(config).map(|_| transit::PREFIX));
-    // A kernel without IPv6 refuses IPv6 routes. It doesn't need them either, because it cannot
-    // send IPv6 packets. If we can't tell whether the kernel has IPv6, try to add the routes, which
-    // reports any error.
-    if !std::fs::exists("/proc/sys/net/ipv6").unwrap_or(true) {
-        cidrs.retain(IpNetwork::is_ipv4);
-    }
     let count = reject_routes::replace(route, &cidrs, BARRIER_METRIC)?;
     if count > 0 {
         info!(count, "updated the routes that block unencrypted packets");

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rustix::event::{EventfdFlags, eventfd};
+use tokio::sync::oneshot;
 
 use super::Wakeup;
 use crate::overlay::ReconcilerInput;
@@ -32,6 +33,15 @@ impl Inbox {
     /// Sends an input, replacing any that hasn't been taken yet.
     pub fn send(&self, input: ReconcilerInput) {
         self.post(|pending| pending.input = Some(input));
+    }
+
+    /// Makes the thread remove the VPNs from the FDB entries, and run no further pass. Returns when
+    /// that is done.
+    pub async fn unpin_and_stop(&self) {
+        let (stop, stopped) = oneshot::channel();
+        self.post(|pending| pending.stop = Some(stop));
+        // The thread answers by dropping the sender.
+        let _ = stopped.await;
     }
 
     /// Returns a callback to run when a managed table drifts.

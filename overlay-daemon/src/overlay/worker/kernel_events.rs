@@ -54,6 +54,16 @@ impl KernelEvents {
         self.expected.extend(events.take(free));
     }
 
+    /// Records the events of `count` changes to our `unreachable` routes.
+    pub fn expect_reject_routes(&mut self, count: usize) {
+        let event = Event::Route {
+            protocol: PROTOCOL,
+            only_link: None,
+            destination: None,
+        };
+        self.expect(std::iter::repeat_n(event, count));
+    }
+
     /// Reads the pending events, and notes in `wakeup` what they require.
     pub fn read(&mut self, links: OverlayLinks, wakeup: &mut Wakeup) -> netlink::Result<()> {
         let expected = std::mem::take(&mut self.expected);
@@ -76,6 +86,11 @@ impl KernelEvents {
         wakeup.may_have_new_exits |= received
             .iter()
             .any(|event| concerns_exits(*event, &self.cluster_cidrs));
+        for event in &received {
+            if let Event::Route { only_link, .. } = event {
+                wakeup.rerouted_links.extend(only_link);
+            }
+        }
         wakeup.has_drift |= indicates_drift(expected, &received, links);
         Ok(())
     }

@@ -25,6 +25,7 @@ use tracing::{debug, debug_span, warn};
 
 use super::inbox::Inbox;
 use super::kernel_events::{KernelEvents, OverlayLinks};
+use super::links::{self, LinkTracker};
 use super::reporter::Reporter;
 use super::schedule::{PassOutcome, Resync};
 use super::standby;
@@ -34,7 +35,6 @@ use super::{Host, Wakeup, changes};
 use crate::core::State;
 use crate::membership::Role;
 use crate::nft::{KernelTable, Monitor};
-use crate::overlay::confinement::Confinement;
 use crate::overlay::diff::{self, Change};
 use crate::overlay::exits::Exits;
 use crate::overlay::firewall::Firewall;
@@ -43,9 +43,9 @@ use crate::overlay::firewall::writer::TableWriter;
 use crate::overlay::forwarding::{self, HostForwarding};
 use crate::overlay::observed::Observed;
 use crate::overlay::offloads::{OffloadedLinks, Offloads};
-use crate::overlay::own_cidrs::OwnCidrRoutes;
 use crate::overlay::plan::{AffectedKeys, Desired, Plan};
 use crate::overlay::stale::StaleObjects;
+use crate::overlay::subnet_routes::SubnetRoutes;
 use crate::overlay::underlay::Underlay;
 use crate::overlay::wireguard::devices::DesiredTunnels;
 use crate::overlay::wireguard::encryption::Encryptor;
@@ -53,7 +53,7 @@ use crate::overlay::wireguard::node_routes;
 use crate::overlay::wireguard::state::TunnelState;
 use crate::overlay::{ReconcilerInput, RouteCache, routing_rules, sysctls, uplink};
 use crate::system::poll::wait_readable;
-use crate::system::vpn::range_of;
+use crate::system::vpn::is_vpn;
 
 const NFTABLES: &str = "nftables";
 /// A placeholder for the uplink's name, used while no interface has an address that matches the
@@ -71,7 +71,8 @@ pub(super) struct KernelHost {
     table: TableWriter<KernelTable>,
     forward: ForwardRules,
     forwarding: HostForwarding<KernelTable>,
-    own_cidrs: OwnCidrRoutes,
+    subnet_routes: SubnetRoutes,
+    links: LinkTracker,
     encryptor: Encryptor,
     untrusted: Untrusted,
     vxlan_port: VxlanPort,
@@ -118,7 +119,8 @@ impl KernelHost {
             ),
             vxlan_port: VxlanPort::new(config.vxlan_port),
             role: state.watch(),
-            own_cidrs: OwnCidrRoutes::default(),
+            subnet_routes: SubnetRoutes::default(),
+            links: LinkTracker::new(&config, state),
             cached: None,
             plan: None,
             stale: StaleObjects::Keep,
@@ -150,9 +152,16 @@ impl Host for KernelHost {
         if let Err(error) = self.events.read(links, &mut wakeup) {
             warn!(%error, "cannot read kernel events");
         }
-        // A confinement's exceptions depend on the routes of every interface.
-        let is_confined = underlay.is_some_and(|underlay| underlay.confinement.is_some());
-        wakeup.has_drift |= is_confined && wakeup.has_host_changed;
+        if let Some(stopped) = wakeup.stop.take() {
+            if let Err(error) = links::unpin_fdb(&mut self.route) {
+                warn!(%error, "cannot remove the VPNs from the FDB entries");
+            }
+            drop(stopped);
+            loop {
+                std::thread::park();
+            }
+        }
+        wakeup.has_drift = wakeup.has_drift || self.concerns_pins(&wakeup);
         if wakeup.may_have_new_exits && !wakeup.has_drift {
             wakeup.has_drift = self.have_exits_changed();
         }
@@ -173,6 +182,9 @@ impl Host for KernelHost {
         let _span = debug_span!("pass", kind = "input", revision = input.revision).entered();
         let start = Instant::now();
         self.reconcile(input, view, state, Scope::Changed);
+        // This comes last, because a new peer can be reached without it.
+        let count = self.write_subnet_routes(input);
+        self.events.expect_reject_routes(count);
         if !self.reporter.problems.is_empty() {
             // The resync that follows will report any problems that persist.
             self.reporter.problems.clear();
@@ -188,6 +200,7 @@ impl Host for KernelHost {
         let reason = resync.reason;
         self.write_barriers();
         self.reporter.draft.known_addresses = input.known_addresses.clone();
+        self.subnet_routes.forget_kernel_state();
         match Underlay::select(&mut self.route, &self.config, &input.known_addresses) {
             Ok(mut underlay) => {
                 underlay.tunnels = self.mode.has_tunnels().then(Arc::default);
@@ -205,6 +218,10 @@ impl Host for KernelHost {
                 self.cached = None;
                 self.reporter.problems.push(problem);
                 self.restore_table();
+                // Without a plan, a Kubernetes node may belong to another pod network.
+                if self.plan.is_some() || self.config.membership != MembershipKind::Kubernetes {
+                    self.write_subnet_routes(input);
+                }
                 let written = self.serve_local_pods(input);
                 self.reporter.problems.extend(written.err());
             }
@@ -256,6 +273,36 @@ impl KernelHost {
             })
     }
 
+    /// Whether the events may have changed which peers are routed through a VPN.
+    fn concerns_pins(&mut self, wakeup: &Wakeup) -> bool {
+        if !self.links.links().vpns.is_empty() {
+            return wakeup.has_host_changed;
+        }
+        // A link that cannot be read has been deleted, or is examined by the next resync.
+        let is_vpn = |index: &u32| matches!(self.route.link_by_index(*index), Ok(Some(link)) if is_vpn(&link));
+        wakeup.rerouted_links.iter().any(is_vpn)
+    }
+
+    /// Returns the number of changed routes.
+    fn write_subnet_routes(&mut self, input: &ReconcilerInput) -> usize {
+        let underlay = self.reporter.draft.underlay.as_ref();
+        let endpoints = underlay.map_or(&[][..], |underlay| &underlay.endpoints);
+        match self
+            .subnet_routes
+            .write(&mut self.route, &self.config, input, endpoints)
+        {
+            Ok(written) => {
+                self.reporter.draft.own_changes += u64::from(written.has_new_subnets);
+                self.reporter.count_writes("route", written.count);
+                written.count
+            }
+            Err(error) => {
+                self.note_error(Err(error));
+                0
+            }
+        }
+    }
+
     fn write_barriers(&mut self) {
         let subnets = self.untrusted.subnets();
         let written = self
@@ -301,7 +348,7 @@ impl KernelHost {
     }
 
     /// Reads our kernel objects and writes all differences. Returns `Break` if new input preempts
-    /// the dumps. Writes nothing while the nodes are unknown or this node is on [standby].
+    /// the dumps. Writes no paths while the nodes are unknown, and nothing on [standby].
     fn read_and_reconcile(
         &mut self,
         input: &ReconcilerInput,
@@ -309,6 +356,7 @@ impl KernelHost {
         resync: Resync,
     ) -> ControlFlow<()> {
         let Some(view) = &input.view else {
+            self.write_subnet_routes(input);
             return ControlFlow::Continue(());
         };
         if let Some(problem) = standby::problem(&self.role, &mut self.route, &self.config) {
@@ -319,6 +367,7 @@ impl KernelHost {
             self.note_error(deleted);
             return ControlFlow::Continue(());
         }
+        self.write_subnet_routes(input);
         // New input can only be applied against a cached state. Without one, there is no point in
         // interrupting the resync.
         let is_preemptible = resync.is_preemptible && self.cached.is_some();
@@ -365,18 +414,8 @@ impl KernelHost {
         }
         // Any VXLAN devices at this point were created by a previous daemon.
         let endpoints = uplink::current_endpoints(&mut self.route)?;
-        let vpn_ranges = endpoints.iter().filter_map(|ip| range_of((*ip).into()));
-        let confinement =
-            Confinement::read(&mut self.route, &self.config, name, vpn_ranges.collect())?;
         let exits = Exits::read(&mut self.route, &self.config, name)?;
-        let firewall = Firewall::without_uplink(
-            &input.own,
-            name,
-            confinement,
-            exits,
-            &self.config,
-            self.mode,
-        );
+        let firewall = Firewall::without_uplink(&input.own, name, exits, &self.config, self.mode);
         // Keep the previous daemon's table, if any: it was written while the uplink existed.
         if endpoints.is_empty() || is_table_missing() {
             let count = self.table.write(&firewall, StaleObjects::Keep)?;
@@ -394,17 +433,13 @@ impl KernelHost {
         mut state: KernelState,
         scope: Scope,
     ) {
-        if let Err(error) = self.complete_underlay(input, &mut state) {
+        if let Err(error) = self.complete_underlay(input, view, &mut state) {
             return self.note_error(Err(error));
         }
         // Keep the old view alive, so that it is freed after the netlink writes.
         let _previous = self.plan.as_ref().map(Plan::view);
         let plan = self.update_plan(input, view, &mut state);
-        let stale = if input.is_complete {
-            StaleObjects::Delete
-        } else {
-            StaleObjects::Keep
-        };
+        let stale = input.stale_objects();
         // When we first start deleting stale objects, all objects must be compared once.
         let is_incremental = scope == Scope::Changed && stale == self.stale;
         let affected = if is_incremental {
@@ -412,6 +447,7 @@ impl KernelHost {
         } else {
             None
         };
+        self.reporter.draft.own_changes += u64::from(stale != self.stale);
         self.stale = stale;
         let written = self.write(input, plan.desired(), &mut state, affected);
         self.note_error(written);
@@ -478,11 +514,12 @@ impl KernelHost {
         plan
     }
 
-    /// Fills in the plan's other inputs in `underlay`: the VXLAN port, the probe findings and the
-    /// WireGuard state.
+    /// Fills in the plan's other inputs in `underlay`: the VXLAN port, the probe findings, the
+    /// plain links and the WireGuard state.
     fn complete_underlay(
         &mut self,
         input: &ReconcilerInput,
+        view: &View,
         KernelState { underlay, observed }: &mut KernelState,
     ) -> netlink::Result<()> {
         // On the first pass, keep any fallback port that a previous daemon selected.
@@ -491,6 +528,14 @@ impl KernelHost {
         }
         underlay.vxlan_port = self.vxlan_port.current();
         underlay.findings = Arc::clone(&input.findings);
+        let has_new_links =
+            self.links
+                .update(&mut self.route, &self.config, input, view, underlay)?;
+        underlay.plain_links = Arc::clone(self.links.links());
+        let report = &mut self.reporter.draft;
+        report.own_changes += u64::from(has_new_links);
+        report.may_have_pins |= !underlay.plain_links.vpns.is_empty();
+        report.address_test.clone_from(self.links.test());
         if let Some(key) = &input.tunnel_key {
             let state = TunnelState {
                 own: key.public(),
@@ -551,12 +596,7 @@ impl KernelHost {
         if self.vxlan_indices[0].is_some() {
             self.write_paths(desired, underlay.index, observed, affected);
         }
-        // A change of this node's CIDRs affects all objects.
         if affected.is_none() {
-            let count =
-                self.own_cidrs
-                    .write(&mut self.route, &input.own.pod_cidrs, &self.config)?;
-            self.reporter.count_writes("route", count);
             // Write the routing rules before the nftables table. The table marks packets for the
             // tunnel, and would drop them if no rule routed them there.
             let count = node_routes::write_rules(&mut self.route, &self.config, self.mode)?;

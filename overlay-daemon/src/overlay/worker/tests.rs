@@ -190,6 +190,8 @@ fn node(number: u8) -> Node {
 
 fn input(peers: u8) -> ReconcilerInput {
     ReconcilerInput {
+        absent_nodes: Default::default(),
+        answered: Default::default(),
         revision: 0,
         own: node(200),
         known_addresses: node_api::KnownAddresses::default(),
@@ -212,7 +214,9 @@ fn underlay() -> Underlay {
         vxlan_port: Config::default().vxlan_port,
         uses_vxlan: true,
         vpn: None,
-        confinement: None,
+        vpn_routes: Vec::new(),
+        plain_links: Default::default(),
+        previous_routes: Default::default(),
         exits: Exits::default(),
         is_ipv6_enabled: [true; 2],
         findings: Arc::default(),

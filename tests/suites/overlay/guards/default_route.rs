@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{bail, ensure};
 use lab::inspect::sh;
 use lab::overlay::{Cluster, Internet, Member};
-use lab::probe::{ping, ping_within};
+use lab::probe::{TcpEcho, ping, ping_within};
 use lab::{Result, Space, wait};
 
 use super::ports::exchange;
@@ -52,11 +52,18 @@ pub fn packets_for_absent_pods_stay_in_the_cluster() -> Result {
         GUARD,
     )?;
 
+    // A known node's subnet needs neither the daemon nor the table.
     first.stop(false)?;
-    sh(first.node.space(), "ip link delete vxlan.heddle")?;
+    let host = first.node.space();
+    sh(
+        host,
+        "ip link delete vxlan.heddle; nft delete table inet heddle",
+    )?;
     for (established, peer) in &flows {
         established.send_to(b"log", (*peer, PORT))?;
-        ensure!(ping_within(pod, *peer, PATIENCE).is_err());
+        for sender in [pod, host] {
+            ensure!(ping_within(sender, *peer, PATIENCE).is_err());
+        }
     }
     let leaks = || {
         sh(
@@ -68,7 +75,10 @@ pub fn packets_for_absent_pods_stay_in_the_cluster() -> Result {
     ensure!(counters.matches("packets 0 ").count() == 2, "{counters}");
 
     // Without the guard, the same packets reach the router.
-    sh(first.node.space(), "nft flush chain inet heddle leaving")?;
+    sh(
+        host,
+        "ip route flush type unreachable; ip -6 route flush type unreachable",
+    )?;
     for (_, peer) in &flows {
         ensure!(ping_within(pod, *peer, PATIENCE).is_err());
     }
@@ -77,19 +87,108 @@ pub fn packets_for_absent_pods_stay_in_the_cluster() -> Result {
     Ok(())
 }
 
+pub fn host_sends_nothing_upstream_for_an_absent_member_also_after_a_restart() -> Result {
+    let internet = Internet::new()?;
+    let mut server = internet.server("server", 11)?;
+    let mut absent = internet.server("absent", 12)?;
+    server.init("--cidr 10.32.0.0/16")?;
+    server.heddle("config set grace_seconds 1").ok()?;
+    absent.join(&server)?;
+    absent.wait_ready(1)?;
+    let logs = absent.add_pod("logs")?.addresses[0];
+    absent.stop(true)?;
+    internet.fabric.plugged(&absent.node, false)?;
+    let expect_rejection = |server: &Member| {
+        let is_rejected = format!("ip route get {logs} 2>&1 | grep 'No route to host'");
+        wait::until(wait::TIMEOUT * 2, "the unreachable route", || {
+            sh(server.node.space(), &is_rejected)
+        })
+    };
+    expect_rejection(&server)?;
+    let trace = server.heddle(&format!("trace node {logs}")).output()?;
+    ensure!(trace.stdout.contains("a node that is absent"), "{trace:?}");
+
+    server.stop(false)?;
+    sh(server.node.space(), "ip route flush type unreachable")?;
+    server.start()?;
+    expect_rejection(&server)?;
+
+    server.heddle("forget --force absent").ok()?;
+    wait::until(wait::TIMEOUT * 2, "the default route", || {
+        sh(
+            server.node.space(),
+            &format!("ip route get {logs} | grep 192.0.1.1"),
+        )
+    })
+    .map(drop)
+}
+
+/// A site behind the router has addresses in the cluster CIDR.
+pub fn only_heddles_own_replies_are_dropped_and_doctor_names_the_route() -> Result {
+    let internet = Internet::new()?;
+    let mut member = internet.server("server", 11)?;
+    member.init("--cidr 10.32.0.0/12")?;
+    let web = member.add_pod("web")?;
+    let (host, router) = (member.node.space(), internet.fabric.space());
+    let site = site_beside(web.addresses[0])?;
+    let foreign = Space::bare("foreign")?;
+    host.connect("docker0", None, &foreign, "eth0")?;
+    host.configure("docker0", &["172.17.0.1/24"])?;
+    foreign.configure("eth0", &["172.17.0.2/24"])?;
+    foreign.route("0.0.0.0/0", "172.17.0.1")?;
+    let own = web.addresses[0];
+    sh(
+        host,
+        &format!(
+            "sysctl -qw net.ipv4.ip_forward=1 net.ipv4.conf.all.forwarding=1
+             nft 'table ip ports {{ chain c {{ type nat hook prerouting priority -100;
+                 tcp dport 81 dnat to 172.17.0.2:80; tcp dport 82 dnat to {own}:80; }}; }}'"
+        ),
+    )?;
+    let _servers = [
+        TcpEcho::start(&foreign, "172.17.0.2:80".parse()?)?,
+        TcpEcho::start(web.pod.space(), (own, 80).into())?,
+    ];
+    sh(router, &format!("ip address add {site}/32 dev lo"))?;
+    let connect = |port: u16| {
+        let to = format!("TCP:192.0.1.11:{port},bind={site},connect-timeout=1");
+        sh(router, &format!("socat -u /dev/null {to}"))
+    };
+    wait::until(TIMEOUT, "the other program's port", || connect(81))?;
+    ensure!(connect(82).is_err());
+
+    // The warning must outlast the counters, which a restart discards.
+    member.stop(false)?;
+    member.start()?;
+    member.wait_ready(0)?;
+    let subnet = site.to_string().replace(".0.1", ".0.0/24");
+    let remedy = format!("ip route add {subnet} via 192.0.1.1 dev eth0");
+    let findings = || member.heddle("doctor --json").output().map(|it| it.stdout);
+    ensure!(findings()?.contains(&remedy), "{}", findings()?);
+    let host = member.node.space();
+    sh(host, "(echo flush ruleset; nft list ruleset) | nft -c -f -")?;
+    sh(host, &remedy)?;
+    wait::until(TIMEOUT, "Heddle's port", || connect(82))?;
+    ensure!(!findings()?.contains(&remedy), "{}", findings()?);
+    Ok(())
+}
+
+/// An address in 10.32.0.0/12, in the half that does not contain `own`.
+fn site_beside(own: IpAddr) -> Result<IpAddr> {
+    let IpAddr::V4(own) = own else {
+        bail!("{own} is not an IPv4 address");
+    };
+    Ok([10, own.octets()[1] ^ 8, 0, 1].into())
+}
+
 pub fn host_reaches_an_overlapping_site_and_pods_need_a_route() -> Result {
     let internet = Internet::new()?;
     let mut member = internet.server("server", 11)?;
     member.init("--cidr 10.32.0.0/12")?;
     let client = member.add_pod("client")?;
     let (host, router) = (member.node.space(), internet.fabric.space());
-    // Give the outside site an address in the cluster CIDR, in the half that does not contain this
-    // node's subnet.
     let own = client.addresses[0];
-    let IpAddr::V4(own_v4) = own else {
-        bail!("{own} is not an IPv4 address");
-    };
-    let site = IpAddr::from([10, own_v4.octets()[1] ^ 8, 0, 1]);
+    let site = site_beside(own)?;
     sh(
         router,
         &format!("ip address add {site}/32 dev lo; ip route add {own} via 192.0.1.11"),

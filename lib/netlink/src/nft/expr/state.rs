@@ -10,8 +10,9 @@ use super::{
     load_destination_port, load_meta, load_source_port, load_verdict, mask, mask_and_xor, set_bits,
 };
 use crate::netfilter::{
-    CT_STATE_ESTABLISHED, IPS_CONFIRMED, IPS_DST_NAT, IPS_SRC_NAT, NF_CT_STATE_UNTRACKED_BIT,
-    NFT_CT_MARK, NFT_CT_STATE, NFT_CT_STATUS, NFT_REG_1, NFTA_CT_DREG, NFTA_CT_KEY, NFTA_CT_SREG,
+    CT_STATE_ESTABLISHED, IPS_ASSURED, IPS_CONFIRMED, IPS_DST_NAT, IPS_SRC_NAT,
+    NF_CT_STATE_UNTRACKED_BIT, NFT_CT_MARK, NFT_CT_STATE, NFT_CT_STATUS, NFT_REG_1, NFTA_CT_DREG,
+    NFTA_CT_KEY, NFTA_CT_SREG,
 };
 
 impl Expr {
@@ -184,6 +185,11 @@ impl Expr {
     /// `ct status ! confirmed`: the first packet of a tracked connection.
     pub fn ct_status_unconfirmed() -> Self {
         Self::ct_has_none(NFT_CT_STATUS, IPS_CONFIRMED)
+    }
+
+    /// `ct status ! assured`: a connection whose handshake or first exchange is not complete.
+    pub fn ct_status_unassured() -> Self {
+        Self::ct_has_none(NFT_CT_STATUS, IPS_ASSURED)
     }
 
     pub fn ct_status_snat() -> Self {
