@@ -30,6 +30,7 @@ pub use crate::services::{
     ClientOrigin, EndpointChoice, InstalledTable, Treatment, service_settings, stored_service_names,
 };
 pub use crate::system::vpn::{Vpn, is_vpn};
+pub use gossip::transit::is_private;
 
 /// The interface that connects this node to the underlay.
 #[derive(Clone, Debug)]

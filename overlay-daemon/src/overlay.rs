@@ -45,7 +45,7 @@
 //!
 //! - A *hidden* node is behind NAT, so other nodes cannot connect to it.
 //! - Two hidden nodes can *punch* a direct path by sending to each other's routers at the same
-//!   time. If that fails, they use a *relay*: an elector that forwards their encrypted packets.
+//!   time. If that fails, they use a *relay*: a node that forwards their encrypted packets.
 //! - A *detour* records which of these paths the `relay` feature's probes chose for a peer.
 //! - Relayed packets are sent to the peer's *transit address* on the relay's *lane*, a range of
 //!   IPv6 addresses inside the direct tunnels.

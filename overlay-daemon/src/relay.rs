@@ -1,5 +1,5 @@
 //! Chooses the path to each peer that accepts no inbound connections. The path either goes through
-//! an elector that acts as a relay, or directly through both NAT routers. The kernel does the
+//! a node that acts as a relay, or directly through both NAT routers. The kernel does the
 //! forwarding; `docs/develop/internals.md` describes the devices and addresses involved. Only
 //! encrypted traffic is relayed.
 //!
@@ -49,7 +49,7 @@ pub struct Relays;
 impl Feature for Relays {
     fn start(&self, context: &mut Context) -> Result<(), Error> {
         let mode = context.state.encryption();
-        if mode.relayed_port(&context.config).is_some() {
+        if mode.possible_relayed_port(&context.config).is_some() {
             let event_loop = EventLoop::new(context.config.clone(), context.state.clone());
             context.spawn_endless(event_loop.run());
         }

@@ -24,12 +24,13 @@ pub fn encryption_table_is_repaired() -> Result {
         cluster_cidrs: vec![CLUSTER[0].parse()?, CLUSTER[1].parse()?],
         ..Config::default()
     };
+    let relayed_port = EncryptionMode::Required.relayed_port(&config);
     let (report, drift) = mpsc::channel();
     let on_drift = move || _ = report.send(());
     let mut table = node.run(|| Monitor::default().manage(ENCRYPTION_TABLE, on_drift))?;
     ensure!(node.run(|| fail_closed::apply_at_start(&config, EncryptionMode::Required))?);
     ensure!(
-        !fail_closed::apply_rules(&mut table, &config, EncryptionMode::Required)?,
+        !fail_closed::apply_rules(&mut table, &config, relayed_port)?,
         "an unchanged table was written"
     );
 
@@ -41,7 +42,7 @@ pub fn encryption_table_is_repaired() -> Result {
             .recv_timeout(wait::TIMEOUT)
             .with_context(|| format!("no drift after: {script}"))?;
         ensure!(
-            fail_closed::apply_rules(&mut table, &config, EncryptionMode::Required)?,
+            fail_closed::apply_rules(&mut table, &config, relayed_port)?,
             "{script}"
         );
         assert_eq!(Listing::read(node.space(), name)?, before, "{script}");

@@ -5,6 +5,7 @@ mod changes;
 mod failures;
 mod fast_path;
 mod hidden_hosts;
+mod kubernetes;
 mod lines;
 mod routers;
 
@@ -41,6 +42,8 @@ pub fn cases() -> Vec<Case> {
         failures::ordinary_nodes_are_relayed_while_their_path_fails,
         failures::low_mtu_link_without_fragments_carries_tcp,
         failures::host_returns_elsewhere_after_all_keys_were_replaced,
+        kubernetes::homes_stay_connected_and_unreadable_through_failures,
+        kubernetes::workers_in_one_lan_are_upgraded_and_return_without_loss: [Need::Release(PREVIOUS)],
         lines::relay_connects_ipv4_only_and_ipv6_only_hosts,
         lines::hidden_host_reconnects_after_its_clock_is_set_back: [Need::Variable("HEDDLE_KERNEL")],
         routers::hosts_behind_one_router_connect_directly_and_can_roam,

@@ -7,6 +7,9 @@ use std::time::Duration;
 use base::IpFamily;
 use ipnetwork::IpNetwork;
 
+use node_api::config::{Config, PublicAddress};
+use node_api::status::Status;
+
 /// A node's address in the overlay, which is the network address of its pod CIDR.
 pub fn overlay_address(pod_cidrs: &[IpNetwork], family: IpFamily) -> Option<IpAddr> {
     let mut addresses = pod_cidrs.iter().map(IpNetwork::network);
@@ -19,4 +22,10 @@ pub fn connect_udp(address: IpAddr, port: u16, timeout: Duration) -> io::Result<
     socket.connect((address, port))?;
     socket.set_read_timeout(Some(timeout))?;
     Ok(socket)
+}
+
+/// Whether this node is behind NAT, so that other nodes cannot connect to it.
+pub fn is_hidden(config: &Config, status: &Status) -> bool {
+    config.public_address == Some(PublicAddress::Hidden)
+        || status.trust.iter().any(|it| it.is_hidden)
 }

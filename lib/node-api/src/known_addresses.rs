@@ -11,6 +11,9 @@ pub struct KnownAddresses {
     pub preferred: Vec<IpAddr>,
     /// Used if this host has none of the preferred ones.
     pub other: Vec<IpAddr>,
+    /// Whether the source takes these for addresses behind NAT.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_hidden: bool,
 }
 
 impl KnownAddresses {
@@ -18,7 +21,7 @@ impl KnownAddresses {
     pub fn new(preferred: Vec<IpAddr>) -> Self {
         Self {
             preferred,
-            other: Vec::new(),
+            ..Self::default()
         }
     }
 

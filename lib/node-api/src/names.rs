@@ -81,9 +81,15 @@ pub fn is_egress_table(table: u32) -> bool {
 /// MAC address of a node's VTEP: a unicast, locally administered address that is derived from the
 /// node's name.
 pub fn vtep_mac(node_name: &str) -> [u8; 6] {
-    let mut mac = digest(&["vtep", node_name]);
+    let mut mac: [u8; 6] = digest(&["vtep", node_name]);
     mac[0] = (mac[0] & !MAC_MULTICAST_BIT) | MAC_LOCAL_BIT;
     mac
+}
+
+/// A Kubernetes Node's id in transit addresses. It derives from the name, which no other Node can
+/// take.
+pub fn transit_id(node_name: &str) -> u64 {
+    u64::from_be_bytes(digest(&["transit", node_name]))
 }
 
 /// A VTEP's link-local address (RFC 4291, appendix A), used as the gateway for both IPv4 and IPv6
@@ -99,7 +105,7 @@ pub fn vtep_gateway(mac: Mac) -> std::net::Ipv6Addr {
 /// Id of the nexthop object for a path to a node, at least 2³⁰ to avoid ids that administrators
 /// choose.
 pub fn nexthop_id(node_name: &str, path: &str) -> u32 {
-    let [a, b, c, d, ..] = digest(&["nexthop", node_name, path]);
+    let [a, b, c, d] = digest(&["nexthop", node_name, path]);
     // The two highest bits become 01.
     u32::from_be_bytes([a & 0x3f | 0x40, b, c, d])
 }
@@ -107,25 +113,23 @@ pub fn nexthop_id(node_name: &str, path: &str) -> u32 {
 /// BGP identifier of a node without an IPv4 address: any number that is unique in the AS (RFC
 /// 6286).
 pub fn router_id_of(node_name: &str) -> std::net::Ipv4Addr {
-    let [a, b, c, d, ..] = digest(&["bgp", node_name]);
+    let [a, b, c, d] = digest(&["bgp", node_name]);
     // One bit is set, because an identifier must not be 0.
     std::net::Ipv4Addr::from([a | 1, b, c, d])
 }
 
 /// Identifies a node's BFD session with a peer. Stable until the host reboots.
 pub fn bfd_discriminator(boot_id: &str, node_name: &str, peer: &str) -> u32 {
-    let [a, b, c, d, ..] = digest(&["bfd", boot_id, node_name, peer]);
+    let [a, b, c, d] = digest(&["bfd", boot_id, node_name, peer]);
     // One bit is set, because a discriminator must not be 0.
     u32::from_be_bytes([a | 1, b, c, d])
 }
 
 /// The first bytes of the SHA-256 hash of `parts`. Must not change: running clusters depend on the
 /// values derived from it.
-fn digest(parts: &[&str]) -> [u8; 6] {
+fn digest<const N: usize>(parts: &[&str]) -> [u8; N] {
     let digest = Sha256::digest(parts.join("\n"));
-    let mut first = [0; 6];
-    first.copy_from_slice(&digest[..6]);
-    first
+    std::array::from_fn(|index| digest[index])
 }
 
 /// The conntrack mark bit that lets the iptables FORWARD chain recognise a translated connection

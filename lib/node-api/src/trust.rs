@@ -70,6 +70,8 @@ pub enum EncryptionCause {
     OwnAddress(IpAddr),
     PeerAddress(IpAddr),
     PeerIsExposed,
+    OwnNodeIsHidden,
+    PeerIsHidden,
 }
 
 impl Trust {
@@ -182,11 +184,15 @@ fn is_in(networks: &[IpNetwork], ip: IpAddr) -> bool {
 
 impl fmt::Display for EncryptionCause {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        const HIDDEN: &str =
+            "is hidden: it has a private address, and the control plane a public one";
         const UNTRUSTED: &str = r#"is not in "trusted_networks""#;
         match self {
             Self::Setting(setting) => setting.fmt(f),
             Self::OwnAddress(ip) => write!(f, "this node's address {ip} {UNTRUSTED}"),
             Self::PeerAddress(ip) => write!(f, "the peer's address {ip} {UNTRUSTED}"),
+            Self::OwnNodeIsHidden => write!(f, "this Node {HIDDEN}"),
+            Self::PeerIsHidden => write!(f, "the peer {HIDDEN}"),
             Self::PeerIsExposed => f.write_str("the peer encrypts all its traffic"),
         }
     }

@@ -63,11 +63,17 @@ impl EncryptionMode {
         self.has_tunnels().then_some(config.wireguard_port)
     }
 
-    /// The UDP port of the WireGuard device for relayed packets; `None` without tunnels, or if the
-    /// cluster cannot have relays.
+    /// The UDP port of the WireGuard device for relayed packets, if the node is set up for relays
+    /// whether or not it knows a hidden node.
     pub fn relayed_port(self, config: &Config) -> Option<u16> {
-        let is_in_use = self.has_tunnels() && config.supports_relays();
-        is_in_use.then(|| config.wireguard_port + RELAYED_PORT_OFFSET)
+        self.possible_relayed_port(config)
+            .filter(|_| config.supports_relays())
+    }
+
+    /// The same port, if the node is set up for relays while it knows a hidden node.
+    pub fn possible_relayed_port(self, config: &Config) -> Option<u16> {
+        let is_possible = self.has_tunnels() && config.allows_relays();
+        is_possible.then(|| config.wireguard_port + RELAYED_PORT_OFFSET)
     }
 
     /// The UDP ports that a NAT router with the address `public` must forward to the node.

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::signature::PublicKey;
 
-/// The first 64 bits of a node's public key.
+/// The first 64 bits of a node's public key or, on Kubernetes, of a hash of its name.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]

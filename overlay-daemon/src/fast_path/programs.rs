@@ -187,7 +187,9 @@ impl Programs {
         };
         let vxlan_port = config.vxlan_port.to_be();
         // The programs expect the WireGuard ports as a range: the first port and a count.
-        let last_port = mode.relayed_port(config).or(mode.tunnel_port(config));
+        let last_port = mode
+            .possible_relayed_port(config)
+            .or(mode.tunnel_port(config));
         let wireguard_ports = last_port.map_or(0, |last| last - config.wireguard_port + 1);
         let mut loader = EbpfLoader::new();
         // The programs compare the VXLAN port in network byte order. Passing `true` makes a missing

@@ -2,6 +2,7 @@
 //! source is unreachable.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -10,6 +11,7 @@ use node_api::{KnownAddresses, Node};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use super::sites::{NodesBehindNat, Transit};
 use super::source::Membership;
 use crate::core::State;
 use crate::core::cache::Cache;
@@ -25,9 +27,28 @@ pub(super) struct Cached {
     /// not serialized.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     trusting: BTreeSet<String>,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    translated: BTreeSet<IpAddr>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    transit: Option<Arc<Transit>>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    behind_nat: Arc<NodesBehindNat>,
+}
+
+fn is_default(nodes: &Arc<NodesBehindNat>) -> bool {
+    **nodes == NodesBehindNat::default()
 }
 
 impl Cached {
+    /// Copies everything except the nodes into `membership`.
+    pub fn describe(&self, membership: &mut Membership) {
+        membership.own_cidrs.clone_from(&self.own_cidrs);
+        membership.known_addresses.clone_from(&self.known_addresses);
+        membership.translated.clone_from(&self.translated);
+        membership.transit.clone_from(&self.transit);
+        membership.behind_nat = Arc::clone(&self.behind_nat);
+    }
+
     fn with_trust_restored(mut self) -> Self {
         for node in &mut self.nodes {
             if self.trusting.contains(&node.name) {
@@ -77,6 +98,9 @@ fn complete(membership: &Membership) -> Option<Cached> {
         own_cidrs: membership.own_cidrs.clone(),
         known_addresses: membership.known_addresses.clone(),
         nodes: membership.nodes.clone(),
+        translated: membership.translated.clone(),
+        transit: membership.transit.clone(),
+        behind_nat: Arc::clone(&membership.behind_nat),
         trusting: trusting.map(|node| node.name.clone()).collect(),
     })
 }

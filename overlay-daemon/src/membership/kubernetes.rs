@@ -53,7 +53,7 @@ use super::ABOUT_API;
 use super::ABOUT_POLICY;
 use super::cache::{self, Cached};
 use super::own_record;
-use super::source::{Membership, SourceInputs};
+use super::source::{Membership, OwnNode, SourceInputs};
 use crate::core::state_files::RETRY_DELAY;
 use crate::core::{self, State};
 use crate::kube;
@@ -88,6 +88,7 @@ pub(super) async fn run(inputs: SourceInputs) -> Result<(), Problem> {
         endpoints,
         is_trusting,
         published,
+        uses_relays: state.shared::<OwnNode>().uses_relays.subscribe(),
     };
     let publishing = publish::run(&client, &state, &config, inputs, error_sender);
     let (cached, caching) = cache::open(
@@ -346,8 +347,7 @@ impl NodeWatcher<'_> {
         } else if self.origin > Origin::Pending
             && let Some(cached) = &self.cached
         {
-            membership.own_cidrs.clone_from(&cached.own_cidrs);
-            membership.known_addresses = cached.known_addresses.clone();
+            cached.describe(&mut membership);
             membership.is_known = true;
             let note = "the API server has not answered since the start; the cached nodes are used";
             membership.notes.push(note.into());
@@ -390,6 +390,7 @@ impl NodeWatcher<'_> {
     fn add_evaluation(&self, evaluation: &Evaluation, membership: &mut Membership) {
         self.add_own_cidrs(evaluation.own_cidrs.as_deref(), membership);
         self.add_own_addresses(membership);
+        evaluation.nat.describe(membership);
         let own = self.own.as_ref();
         let keys = own.and_then(|own| own.annotations.get(WIREGUARD_KEYS));
         membership.own_tunnel_keys = keys.and_then(|keys| key_annotation::decode_keys(keys));

@@ -1,30 +1,44 @@
 //! What the other features need to know about nodes behind NAT.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use base::IpFamily;
 use gossip::NodeId;
 use gossip::transit::is_private;
 use itertools::Itertools;
+use serde::{Deserialize, Serialize};
 
 /// The nodes that have [transit addresses](gossip::transit).
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Transit {
     pub own: TransitNode,
     /// The peers by name.
     pub peers: BTreeMap<String, TransitNode>,
-    /// The names of the electors that can act as relays. An elector cannot relay if it is hidden or
-    /// doesn't run WireGuard.
+    /// The names of the electors or control-plane Nodes that can act as relays. A node cannot relay
+    /// if it is hidden or doesn't run WireGuard.
     pub relays: BTreeMap<NodeId, String>,
     /// The nodes whose underlay has only one address family.
     pub only_family: BTreeMap<NodeId, IpFamily>,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct TransitNode {
     pub id: NodeId,
     pub is_hidden: bool,
+}
+
+/// On Kubernetes: the peers that only a tunnel reaches at their own addresses. Empty unless a Node
+/// is hidden.
+///
+/// Unlike with gossip, a hidden peer keeps its private addresses in [`node_api::Node::endpoints`].
+/// It may be in this node's LAN, and may run a release without relays.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodesBehindNat {
+    /// The names of the hidden peers, also of those that [`Transit`] lacks.
+    pub hidden: BTreeSet<String>,
+    /// The own addresses of the peers that are dialed at their ExternalIPs, by name.
+    pub inner_addresses: BTreeMap<String, Vec<IpAddr>>,
 }
 
 impl Transit {

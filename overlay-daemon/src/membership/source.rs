@@ -14,7 +14,7 @@ use policy::LabeledNodes;
 use tokio::sync::{mpsc, watch};
 
 use super::request_counts::RequestCounts;
-use super::sites::Transit;
+use super::sites::{NodesBehindNat, Transit};
 use crate::core::State;
 use crate::kube::progress::Origin;
 
@@ -72,6 +72,7 @@ pub struct Membership {
     pub translated: BTreeSet<IpAddr>,
     /// `None` if the cluster has no relays.
     pub transit: Option<Arc<Transit>>,
+    pub behind_nat: Arc<NodesBehindNat>,
     /// Nodes whose published data are rejected. They are not in `nodes`.
     pub rejected: BTreeMap<String, InvalidNode>,
     /// The keys with which the other nodes authenticate themselves, by node name.
@@ -178,6 +179,8 @@ pub struct OwnNode {
     /// See [`Node::is_trusting`]. Set it before `endpoints`, so that new addresses are never
     /// published with an outdated value.
     pub is_trusting: watch::Sender<bool>,
+    /// Whether this node is set up for relayed packets. Set it before `endpoints`, too.
+    pub uses_relays: watch::Sender<bool>,
     /// The public key of this node's WireGuard devices; `None` if the node has no tunnels.
     pub tunnel_keys: watch::Sender<Option<TunnelKeys>>,
     /// The key with which it authenticates itself to other nodes. It is set once; with gossip, only

@@ -84,6 +84,7 @@ pub(super) async fn run(config: Config, state: State, reconciler: Inbox) -> Infa
             findings: Arc::new(ProbeFindings {
                 // NAT router addresses come from the membership source, not from the probes.
                 translated: membership.translated.clone(),
+                behind_nat: Arc::clone(&membership.behind_nat),
                 ..ProbeFindings::clone(&findings.borrow_and_update())
             }),
             transit: membership.transit.clone(),
@@ -110,8 +111,11 @@ fn publish_endpoints(
         && !awaits_node
         && report.known_addresses == membership.known_addresses
     {
-        // Publish `is_trusting` first, so that the source never combines the new addresses with an
-        // outdated flag.
+        // Publish the flags first, so that the source never combines the new addresses with
+        // outdated ones.
+        let tunnels = report.tunnels.as_ref();
+        let uses_relays = tunnels.is_some_and(|it| it.has_ipv6 && it.transit.is_some());
+        publish(&own.uses_relays, uses_relays);
         publish(&own.is_trusting, underlay.trust.is_trusting());
         publish(&own.endpoints, underlay.endpoints.clone());
     }

@@ -147,6 +147,8 @@ pub struct Firewall {
     pub(super) refused: BTreeSet<IpAddr>,
     /// The peers' underlay addresses that pods reach through the tunnel.
     pub(super) encrypted_nodes: BTreeSet<IpAddr>,
+    /// Those of the `encrypted_nodes` that the host itself reaches only through the tunnel.
+    pub(super) hidden_nodes: BTreeSet<IpAddr>,
     /// The peers' underlay addresses that are reached through one of the `vpns`.
     pinned: BTreeSet<IpAddr>,
 }
@@ -173,6 +175,7 @@ impl Firewall {
             vpns: pins.values().map(|vpn| vpn.name.clone()).collect(),
             pinned: pins.keys().copied().collect(),
             exits: underlay.exits.clone(),
+            has_relays: underlay.has_transit() || mode.relayed_port(config).is_some(),
             is_over_tailscale: underlay.vpn.as_ref().is_some_and(Vpn::is_tailscale),
             ..Self::configured(own, &underlay.name, config, mode)
         };
@@ -268,6 +271,9 @@ impl Firewall {
         detoured::add(transaction, &self.detoured);
         if self.tunnel_port.is_some() {
             to_nodes::ENCRYPTED.define(transaction);
+        }
+        if self.may_have_hidden_nodes() {
+            to_nodes::HIDDEN.define(transaction);
         }
         if !self.vpns.is_empty() {
             vpn_only::PINNED.define(transaction);

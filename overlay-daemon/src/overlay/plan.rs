@@ -38,7 +38,7 @@ use crate::overlay::underlay::{Underlay, Vtep};
 use crate::overlay::wireguard::state::TunnelPeer;
 use crate::overlay::wireguard::tunnel_device::TunnelDevice;
 
-const NO_RELAY: &str = "both nodes are behind NAT, and no elector can relay between them";
+const NO_RELAY: &str = "both nodes are behind NAT, and no node can relay between them";
 const COPIED_KEY: &str = "its WireGuard key is also this node's: delete wireguard.key in its \"state_dir\", and restart its daemon";
 
 /// The complete desired state. Any of our objects that aren't listed here are deleted.
@@ -214,6 +214,7 @@ impl Desired {
         paths.encryption_cause = protection.cause;
         paths.pending_encryption = protection.pending_encryption();
         paths.has_key = peer.tunnel_keys.is_some();
+        paths.is_hidden = underlay.findings.behind_nat.hidden.contains(&peer.name);
         paths.is_in_handover = protection.handover.is_some();
         if protection.cause.is_some() && protection.handover.is_none() {
             self.firewall.refused.extend(peer.endpoints.iter());
@@ -259,6 +260,7 @@ impl Desired {
         {
             paths.tunnel = Some((tunnel_peer.device, tunnel_peer.key));
             paths.relay = tunnel_peer.relay_in_use();
+            paths.lan_endpoint = tunnel_peer.lan_endpoint;
         }
         // A direct path is filtered if the underlay drops packets with pod addresses on it. Only
         // `Auto` can fall back to VXLAN.
@@ -289,6 +291,7 @@ impl Desired {
             tunnel_peer.addresses = node_addresses::of(peer, &tunnel_peer, underlay);
             self.add_node_routes(&tunnel_peer.addresses, &paths);
             tunnel_peer.needs_encryption = protection.cause.is_some();
+            tunnel_peer.awaits_handshake = paths.pending_encryption.is_some();
             // The MTU of a relayed peer says nothing about its direct path.
             let mtu = if tunnel_peer.device == TunnelDevice::Direct {
                 underlay.findings.transit_mtu(&peer.name)

@@ -124,6 +124,7 @@ pub(super) fn fill(state: &State, status: &mut Status) {
             networks: underlay.trust.networks.clone(),
             exposure: underlay.trust.exposure.map(|cause| cause.to_string()),
             obstacle,
+            is_hidden: report.known_addresses.is_hidden,
         });
     }
     status.mtu = report.underlay.as_ref().map(Underlay::overlay_mtu);
@@ -184,6 +185,7 @@ fn peer(
         missing_key: paths.missing_key,
         has_wireguard_key: paths.has_key,
         is_in_handover: paths.is_in_handover,
+        is_hidden: paths.is_hidden,
         ..Peer::default()
     }
 }

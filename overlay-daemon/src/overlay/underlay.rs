@@ -11,7 +11,7 @@ use netlink::sysctl::Tree;
 use netlink::{Handle, RouteFilter};
 use node_api::config::{Config, MembershipKind, Routing};
 use node_api::names::{DEVICES, PROTOCOL, TUNNEL};
-use node_api::trust::{AddressPair, Trust};
+use node_api::trust::{AddressPair, EncryptionCause, Trust};
 use node_api::{KnownAddresses, Node, Problem};
 use tracing::debug;
 
@@ -20,6 +20,7 @@ use super::plain_links::PlainLinks;
 use super::wireguard::handovers::Handovers;
 use super::wireguard::state::TunnelState;
 use super::{foreign_routes, uplink};
+use crate::membership::sites::NodesBehindNat;
 use crate::system::vpn::Vpn;
 
 /// The uplink.
@@ -69,6 +70,8 @@ pub struct ProbeFindings {
     /// Addresses of NAT routers, which don't forward packets with pod addresses. Supplied by the
     /// membership source.
     pub translated: BTreeSet<IpAddr>,
+    /// Supplied by the membership source, too.
+    pub behind_nat: Arc<NodesBehindNat>,
     /// The measured path MTU for pod packets, in bytes, by peer name. Only present if it is lower
     /// than the uplink suggests.
     pub path_mtus: BTreeMap<String, u32>,
@@ -164,8 +167,14 @@ impl Underlay {
             .collect();
         let vpn = Vpn::of(handle, &link)?;
         let vpn_ranges = vpn.as_ref().map(Vpn::ranges).unwrap_or_default();
+        let mut trust = Trust::new(config, &endpoints, &vpn_ranges);
+        if known.is_hidden {
+            trust
+                .exposure
+                .get_or_insert(EncryptionCause::OwnNodeIsHidden);
+        }
         Ok(Self {
-            trust: Trust::new(config, &endpoints, &vpn_ranges),
+            trust,
             handovers: Arc::default(),
             vpn,
             vpn_routes: foreign_routes::through_vpns(handle, config)?,
@@ -225,6 +234,11 @@ impl Underlay {
             self.mtu + MIN_IPV6_MTU - left
         );
         Some(Problem::new(format!("underlay {}", self.name), cause).with_remedy(remedy))
+    }
+
+    /// Whether the tunnels have transit addresses.
+    pub fn has_transit(&self) -> bool {
+        self.tunnels.as_ref().is_some_and(|it| it.transit.is_some())
     }
 
     /// The MTU of the WireGuard devices in bytes.

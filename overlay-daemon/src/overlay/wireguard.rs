@@ -67,7 +67,7 @@ pub(super) fn start(context: &mut Context) -> Result<(), Error> {
     keys::publish(&state, &key);
     context.spawn_endless(counters::run(state.output()));
     // This task watches hidden nodes, which only exist in clusters with relays.
-    if mode.relayed_port(&config).is_some() {
+    if mode.possible_relayed_port(&config).is_some() {
         context.spawn_endless(silent_peers::run(state.clone()));
     }
     // With a static `nodes_file`, peers cannot learn a new key from this node.

@@ -83,7 +83,8 @@ impl EventLoop {
         let mut troubled = self.state.watch::<TroubledPeers>();
         let mut confirmed = self.state.shared::<OwnNode>().confirmed.subscribe();
         let mut overlay = self.state.watch::<OverlayReport>();
-        let mut plain = BTreeSet::new();
+        let mut programmed = None;
+        overlay.mark_changed();
         let mut seconds = ticks::every(Duration::from_secs(1));
         loop {
             tokio::select! {
@@ -91,7 +92,7 @@ impl EventLoop {
                     self.receive(datagram).await;
                     continue;
                 }
-                _ = seconds.tick() => {
+                _ = seconds.tick(), if programmed.is_some() => {
                     self.tick().await;
                     continue;
                 }
@@ -101,20 +102,23 @@ impl EventLoop {
                     continue;
                 }
                 Ok(()) = overlay.changed() => {
-                    let current = plain_peers(&overlay.borrow_and_update());
-                    if current == plain {
+                    let current = ProgrammedPeers::of(&overlay.borrow_and_update());
+                    if current == programmed {
                         continue;
                     }
-                    plain = current;
+                    programmed = current;
                 }
                 Ok(()) = membership.changed() => {}
                 Ok(()) = troubled.changed() => {}
             }
             let transit = membership.borrow_and_update().transit.clone();
-            if let Some(transit) = transit {
+            // Wait for the overlay, which knows the tunnels that already work.
+            if let Some((transit, programmed)) = transit.zip(programmed.as_ref()) {
+                self.paths
+                    .adopt_tunnels(&transit, &programmed.lan_endpoints);
                 self.paths
                     .set_nodes(&transit, &troubled.borrow_and_update().0);
-                self.paths.reset_pairs(&plain);
+                self.paths.reset_pairs(&programmed.plain);
                 self.publish();
             }
         }
@@ -264,11 +268,29 @@ impl EventLoop {
     }
 }
 
-/// The names of the peers that are reached without WireGuard.
-fn plain_peers(report: &OverlayReport) -> BTreeSet<Arc<str>> {
-    let peers = report.peers.iter();
-    let plain = peers.filter(|(_, paths)| paths.tunnel.is_none() && !paths.paths.is_empty());
-    plain.map(|(name, _)| Arc::clone(name)).collect()
+/// How the overlay reaches the peers.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct ProgrammedPeers {
+    /// The names of the peers that are reached without WireGuard.
+    plain: BTreeSet<Arc<str>>,
+    /// The endpoints of the hidden peers whose tunnel works at their own address, by name.
+    lan_endpoints: BTreeMap<Arc<str>, SocketAddr>,
+}
+
+impl ProgrammedPeers {
+    /// `None` until the overlay has set up tunnels with transit addresses.
+    fn of(report: &OverlayReport) -> Option<Self> {
+        report.tunnels.as_ref()?.transit.as_ref()?;
+        let mut peers = Self::default();
+        for (name, paths) in report.peers.iter() {
+            if paths.tunnel.is_none() && !paths.paths.is_empty() {
+                peers.plain.insert(Arc::clone(name));
+            } else if let Some(endpoint) = paths.lan_endpoint.filter(|_| paths.is_hidden) {
+                peers.lan_endpoints.insert(Arc::clone(name), endpoint);
+            }
+        }
+        Some(peers)
+    }
 }
 
 /// Reads each peer's current endpoint from the direct WireGuard device. The result is empty if the

@@ -9,7 +9,9 @@
 //! monitor its path.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 
+use base::IpFamily;
 use gossip::{Lane, NodeId};
 use node_api::status::RelayCause;
 use serde::{Deserialize, Serialize};
@@ -31,6 +33,19 @@ const CHANGE_SECONDS: u64 = 3;
 pub(super) struct PathChoice {
     pub detour: Detour,
     pub stage: Option<Stage>,
+}
+
+impl PathChoice {
+    /// The direct path to a hidden peer's own address.
+    pub fn at_own_address(endpoint: SocketAddr) -> Self {
+        Self {
+            detour: Detour {
+                endpoint: Some(endpoint),
+                ..Detour::default()
+            },
+            stage: Some(IpFamily::of(endpoint.ip()).choose(Stage::LocalV4, Stage::LocalV6)),
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -125,6 +125,20 @@ impl Paths {
         self.transit = Arc::clone(transit);
     }
 
+    /// Lets new pairs of hidden nodes start on a direct tunnel that already works, instead of on a
+    /// relay. Call this before [`Self::set_nodes`]. `endpoints` are those tunnels' by name.
+    pub fn adopt_tunnels(&mut self, transit: &Transit, endpoints: &BTreeMap<Arc<str>, SocketAddr>) {
+        for (name, endpoint) in endpoints {
+            let peer = transit.peers.get(&**name);
+            if let Some(peer) = peer.filter(|peer| transit.are_both_hidden(**peer)) {
+                let choice = &mut self.pairs.entry(peer.id).or_default().choice;
+                if *choice == PathChoice::default() {
+                    *choice = PathChoice::at_own_address(*endpoint);
+                }
+            }
+        }
+    }
+
     /// Resets the state of the peers in `names`, so that they have no relay and are not probed
     /// until the next [`Self::set_nodes`].
     pub fn reset_pairs(&mut self, names: &BTreeSet<Arc<str>>) {

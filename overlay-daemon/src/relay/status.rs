@@ -44,7 +44,7 @@ pub(super) fn fill(state: &State, status: &mut Status) {
         };
         let relay = paths.relay.and_then(|relay| transit.relays.get(&relay));
         let dialed = if node.is_hidden { "this node" } else { name };
-        peer.is_hidden = node.is_hidden;
+        peer.is_hidden |= node.is_hidden;
         peer.relay = relay.map(|relay| Relay {
             node: relay.clone(),
             cause,

@@ -11,7 +11,13 @@ use crate::manifests::{self, items, text};
 use crate::{expect_none, tree};
 
 /// The constants with the number of a port on which the daemon does not listen.
-const OTHER_CONSTANTS: [&str; 4] = ["LOOKUP_PORT", "MIN_SOURCE_PORT", "DNS_PORT", "RENEWAL_PORT"];
+const OTHER_CONSTANTS: [&str; 5] = [
+    "KUBELET_PORT",
+    "LOOKUP_PORT",
+    "MIN_SOURCE_PORT",
+    "DNS_PORT",
+    "RENEWAL_PORT",
+];
 
 pub fn page() -> Result<String> {
     let defaults = serde_json::to_value(Config::default())?;

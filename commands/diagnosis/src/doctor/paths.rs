@@ -13,13 +13,14 @@ use base::IpFamily;
 use local_node::firewall::Blockade;
 use node_api::channel::Kind;
 use node_api::channel::probe::payload;
-use node_api::config::{Config, MembershipKind, PublicAddress};
-use node_api::status::{Peer, PeerState, Relay, RelayCause, Status};
+use node_api::config::{Config, MembershipKind};
+use node_api::status::{Peer, PeerPath, PeerState, Relay, RelayCause, Status};
+use overlay_daemon::inspect::is_private;
 
 use super::context::Context;
 use super::encryption;
 use super::problem::NodeProblem;
-use crate::addresses::connect_udp;
+use crate::addresses::{connect_udp, is_hidden};
 
 /// IPv6 needs 1280 bytes, and the tunnel headers take up to 80.
 const RAISE_MTU: &str = "raise the MTU of that link to 1360 or more, or let it pass fragments";
@@ -43,7 +44,7 @@ const SEE_PEERS: &str = "heddle peers shows the reason";
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let status = context.daemon_status()?;
     // A hidden host opens all connections itself, so its closed ports don't explain a silent peer.
-    let is_hidden = context.config.public_address == Some(PublicAddress::Hidden);
+    let is_hidden = is_hidden(context.config, status);
     let own_blockade = |peer| {
         context.blockades.iter().find(|blockade| {
             !is_hidden && blockade.is_certain && blockade.separates_from(peer, context.config)
@@ -207,6 +208,16 @@ fn probe_unreachable(name: &str, peer: &Peer, config: &Config, status: &Status) 
         .as_deref()
         .unwrap_or("no gossip from its daemon");
     let state = &peer.state;
+    // In this node's network, a hidden Node's address leads nowhere, or to another machine.
+    if peer.is_hidden && config.membership == MembershipKind::Kubernetes {
+        let remedy = format!(
+            "kubectl heddle doctor --node {name}; its router and the control plane's firewall must let it reach UDP port {} of the control plane",
+            config.wireguard_port
+        );
+        let cause =
+            format!("{state}: {reason}; that Node is behind NAT, so it has to connect first");
+        return NodeProblem::error(name, cause, remedy);
+    }
     let Some(endpoint) = peer.endpoint else {
         let remedy = format!("heddle doctor on {name}");
         return NodeProblem::error(name, format!("{state}: {reason}"), remedy);
@@ -263,10 +274,21 @@ fn probe_unreachable(name: &str, peer: &Peer, config: &Config, status: &Status) 
                 "{state}: no response from {endpoint}: the node is off, disconnected, or behind a firewall"
             ),
             format!(
-                "ping {endpoint}{mismatch}{}",
+                "ping {endpoint}{mismatch}{}{}",
+                nat_advice(endpoint, peer, config),
                 removal_advice(name, config, status)
             ),
         ),
+    }
+}
+
+/// Advice for a silent Node that may be in another site, although it doesn't count as hidden.
+fn nat_advice(endpoint: IpAddr, peer: &Peer, config: &Config) -> &'static str {
+    let is_routed = matches!(peer.path, PeerPath::Vxlan | PeerPath::Wireguard);
+    if config.membership == MembershipKind::Kubernetes && is_routed && is_private(endpoint) {
+        r#"; Nodes in different sites behind NAT need a control plane with a public address, on its interface or as an ExternalIP with "public_address""#
+    } else {
+        ""
     }
 }
 

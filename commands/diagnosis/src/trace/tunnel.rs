@@ -39,6 +39,10 @@ impl Tracer<'_> {
             return self.end_at(hop.lost(reason, REPAIRED_BY_DAEMON));
         };
         let Some(endpoint) = peer.endpoint else {
+            if let Some((node, _)) = self.owner(egress.dst).filter(|(_, peer)| peer.is_hidden) {
+                let reason = format!("{node} is behind NAT, and has not connected to this node");
+                return self.end_at(hop.lost(reason, format!("heddle doctor on {node}")));
+            }
             let reason = format!("{name} does not know the underlay address of the peer");
             return self.end_at(hop.lost(reason, REPAIRED_BY_DAEMON));
         };

@@ -1,7 +1,7 @@
 //! The value of `public_address`, and whether a node behind NAT can use relays.
 //!
-//! A *relay* is an elector that forwards the encrypted packets of two nodes that cannot reach each
-//! other. Relayed packets use *transit addresses*, which are in `TRANSIT_PREFIX` and exist only
+//! A *relay* is an elector or a control-plane Node that forwards the encrypted packets of two nodes
+//! that cannot reach each other. Relayed packets use *transit addresses*, which are in `TRANSIT_PREFIX` and exist only
 //! inside WireGuard tunnels.
 
 use std::fmt;
@@ -86,10 +86,15 @@ impl fmt::Display for PublicAddress {
 }
 
 impl Config {
-    /// Whether nodes with this configuration can use relays once they run WireGuard. If the relayed
-    /// port or the transit addresses are used for something else, the configuration is still valid,
-    /// but relays are unavailable.
+    /// Whether nodes with this configuration are set up for relays as soon as they run WireGuard.
+    /// Kubernetes nodes are only while a Node is hidden.
     pub fn supports_relays(&self) -> bool {
+        self.membership == MembershipKind::Gossip && self.allows_relays()
+    }
+
+    /// Whether this configuration leaves room for relays. If the relayed port or the transit
+    /// addresses are used for something else, it is still valid, but relays are unavailable.
+    pub fn allows_relays(&self) -> bool {
         let others = [
             self.vxlan_port,
             self.gossip_port,
@@ -97,8 +102,10 @@ impl Config {
             self.names_port,
         ];
         let port = self.wireguard_port.checked_add(RELAYED_PORT_OFFSET);
-        self.membership == MembershipKind::Gossip
-            && port.is_some_and(|port| !others.contains(&port))
+        matches!(
+            self.membership,
+            MembershipKind::Gossip | MembershipKind::Kubernetes
+        ) && port.is_some_and(|port| !others.contains(&port))
             && !self
                 .cluster_cidrs
                 .iter()

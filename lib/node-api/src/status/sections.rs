@@ -42,6 +42,9 @@ pub struct TrustState {
     pub exposure: Option<String>,
     /// Why this node cannot start WireGuard although it must; null otherwise.
     pub obstacle: Option<String>,
+    /// Whether this is a Kubernetes Node that is taken to be behind NAT; omitted otherwise.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_hidden: bool,
 }
 
 /// The state of the fast path.

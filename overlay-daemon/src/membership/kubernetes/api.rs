@@ -24,6 +24,8 @@ pub(super) const CONDITION: &str = "NetworkUnavailable";
 pub(super) const UP: &str = "HeddleIsUp";
 /// Label that excludes a Node from load balancers. Its value is ignored.
 const EXCLUSION: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+/// Label of the Nodes that run an API server. Neither kubelet nor the daemon can set it.
+pub(super) const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 /// Label on a Node. With `public_address`, Nodes in the same region use each other's InternalIPs.
 pub(super) const REGION: &str = "topology.kubernetes.io/region";
 /// Appears in the `Ready` condition's message during a graceful node shutdown. We can't match on

@@ -14,14 +14,19 @@ use node_api::names::vtep_mac;
 use node_api::view::{InvalidNode, UniqueValue, validate_node};
 use node_api::{KnownAddresses, Node};
 
+use self::nat::NatLayout;
 use super::api::{
-    CAPABILITIES, CONDITION, ENDPOINTS, KubeNode, NodeAvailability, PUBLIC_KEY, REGION,
-    StatusCondition, VTEP_MAC, WIREGUARD_KEYS,
+    CAPABILITIES, CONDITION, CONTROL_PLANE, ENDPOINTS, KubeNode, NodeAvailability, PUBLIC_KEY,
+    REGION, StatusCondition, VTEP_MAC, WIREGUARD_KEYS,
 };
 use super::key_annotation;
 use crate::membership::sites::from_other_site;
 
+mod nat;
 mod update;
+
+/// Appears in the capabilities of a Node whose daemon is set up for relayed packets.
+pub(super) const USES_RELAYS: &str = "relays";
 
 /// The parts of a Node object that we use.
 #[derive(Clone, Debug, PartialEq)]
@@ -32,6 +37,7 @@ pub(super) struct NodeData {
     /// The first ExternalIP that is a NAT translation of one of the Node's underlay addresses.
     public: Option<IpAddr>,
     region: Option<Box<str>>,
+    is_control_plane: bool,
     /// Why the annotations are rejected.
     invalid: Option<InvalidNode>,
     /// Whether the Node is being deleted, or its kubelet is not running. Then another Node may take
@@ -61,6 +67,7 @@ pub(super) struct Evaluation {
     pub rejected: BTreeMap<String, InvalidNode>,
     /// Information for the operator.
     pub notes: Vec<String>,
+    pub nat: NatLayout,
     gone: BTreeSet<String>,
 }
 
@@ -105,6 +112,7 @@ impl NodeData {
                 .labels
                 .get(REGION)
                 .map(|region| region.as_str().into()),
+            is_control_plane: object.metadata.labels.contains_key(CONTROL_PLANE),
             node: Arc::new(Node {
                 name: name.to_owned(),
                 vtep_mac: mac.map_or_else(|| vtep_mac(name), Mac::bytes),
@@ -209,7 +217,9 @@ impl NodeSet {
             .map(|entry| entry.addresses.clone())
             .unwrap_or_default();
         let uses_internal = |entry: &NodeData| {
-            let KnownAddresses { preferred, other } = &entry.addresses;
+            let KnownAddresses {
+                preferred, other, ..
+            } = &entry.addresses;
             let endpoint = entry.node.endpoints.first()?;
             (!preferred.is_empty() && !other.is_empty()).then(|| preferred.contains(endpoint))
         };
@@ -305,6 +315,7 @@ impl NodeSet {
             }
         }
         evaluation.keys = Arc::new(keys);
+        evaluation.nat = self.nat_layout(&evaluation.nodes, config);
         evaluation
     }
 }

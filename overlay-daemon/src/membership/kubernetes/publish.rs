@@ -44,6 +44,7 @@ pub(super) struct PublisherInputs {
     pub tunnel_keys: watch::Receiver<Option<TunnelKeys>>,
     pub endpoints: watch::Receiver<Vec<IpAddr>>,
     pub is_trusting: watch::Receiver<bool>,
+    pub uses_relays: watch::Receiver<bool>,
     /// As reported by the watch; `None` while there is no Node.
     pub published: watch::Receiver<Option<Published>>,
 }
@@ -138,6 +139,7 @@ impl Publisher<'_> {
                 Ok(()) = self.inputs.tunnel_keys.changed() => {}
                 Ok(()) = self.inputs.endpoints.changed() => {}
                 Ok(()) = self.inputs.is_trusting.changed() => {}
+                Ok(()) = self.inputs.uses_relays.changed() => {}
                 Ok(()) = self.health.changed() => {}
                 Ok(()) = self.role.changed() => {}
                 () = ticks::until(expiries.into_iter().flatten().min()) => {}
@@ -186,6 +188,11 @@ impl Publisher<'_> {
         let mut wanted = annotations(self.config, key, &self.inputs.endpoints.borrow_and_update());
         let keys = *self.inputs.tunnel_keys.borrow_and_update();
         let is_trusting = *self.inputs.is_trusting.borrow_and_update();
+        if *self.inputs.uses_relays.borrow_and_update()
+            && let Some(capabilities) = wanted.get_mut(CAPABILITIES)
+        {
+            *capabilities = format!("{capabilities},{}", node_set::USES_RELAYS);
+        }
         let has_keys = published.annotations.contains_key(WIREGUARD_KEYS);
         // `wanted` is empty while this node has no address, and then nothing is written.
         if !wanted.is_empty() && (keys.is_some() || has_keys) {

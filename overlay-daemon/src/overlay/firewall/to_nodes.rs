@@ -7,7 +7,11 @@
 //! - WireGuard's own packets
 //! - replies to a peer that has connected to a published port
 //! - connections that were masqueraded before the two nodes started to encrypt
+//!
+//! The host's own packets are marked only for a hidden Kubernetes Node's kubelet and Services. A
+//! neighbour in the host's LAN may have the same address, and stays reachable on other ports.
 
+use base::Protocol;
 use netlink::nft::{Expr, Hook, IpFamily, Op};
 use node_api::names::{NODE_MARK, TUNNEL};
 
@@ -19,12 +23,18 @@ use crate::nft::AddressSet;
 
 /// Holds [`Firewall::encrypted_nodes`]. Only a node with tunnels has this set.
 pub(super) const ENCRYPTED: AddressSet = AddressSet("encrypted4", "encrypted6");
+/// Holds [`Firewall::hidden_nodes`]. Only a Kubernetes node with relays has this set.
+pub(super) const HIDDEN: AddressSet = AddressSet("hidden4", "hidden6");
 
 const STEER: &str = "steer";
 const TO_NODES: &str = "to-nodes";
 const FROM_NODES: &str = "from-nodes";
 const TUNNEL_ONLY: &str = "tunnel-only";
-pub(super) const CHAINS: [(&str, Option<Hook>); 4] = [
+const FROM_HOST: &str = "from-host";
+const KUBELET_PORT: u16 = 10250;
+pub(super) const CHAINS: [(&str, Option<Hook>); 5] = [
+    // This chain runs after destination NAT, too.
+    (FROM_HOST, Some(Hook::RAW_REROUTE.shifted(220))),
     (TO_NODES, None),
     (FROM_NODES, None),
     (TUNNEL_ONLY, None),
@@ -81,5 +91,30 @@ impl Firewall {
             rules.add(TUNNEL_ONLY, astray.counted(), Expr::drop_packet());
         }
         rules.add(TO_NODES, Expr::default(), mark());
+        if self.may_have_hidden_nodes() {
+            self.add_host_marks(rules);
+        }
+    }
+
+    pub fn may_have_hidden_nodes(&self) -> bool {
+        self.has_relays && self.may_have_service_proxy
+    }
+
+    fn add_host_marks(&self, rules: &mut FirewallRules) {
+        rules.add(FROM_HOST, Expr::ct_direction_reply(), Expr::accept());
+        let to_kubelet =
+            Expr::destination_ports(Protocol::Tcp.number(), KUBELET_PORT, KUBELET_PORT);
+        for family in IpFamily::ALL {
+            for packets in [to_kubelet.clone(), Expr::ct_status_dnat()] {
+                let to_hidden = Expr::destination_in_set(family, HIDDEN.name(family)).then(packets);
+                // The routing rule for the host matches the whole mark. That removes kube-proxy's
+                // request to masquerade, but `masquerade` translates these packets anyway.
+                rules.add(
+                    FROM_HOST,
+                    to_hidden,
+                    Expr::replace_mark_bits(u32::MAX, NODE_MARK),
+                );
+            }
+        }
     }
 }

@@ -16,7 +16,7 @@ use crate::overlay::stale::StaleObjects;
 #[derive(Debug)]
 pub struct TableWriter<T> {
     /// Identifies the rules by [`Firewall::rules_id`].
-    writer: SetWriter<T, String, 3>,
+    writer: SetWriter<T, String, 4>,
     /// The optional rules to write. Lowered when the kernel turns out to lack a module.
     extras: Extras,
     /// The detoured CIDRs in the table, while it is intact.
@@ -26,7 +26,15 @@ pub struct TableWriter<T> {
 impl<T: ManagedTable> TableWriter<T> {
     pub fn new(table: T) -> Self {
         Self {
-            writer: SetWriter::new(table, [PEERS, to_nodes::ENCRYPTED, vpn_only::PINNED]),
+            writer: SetWriter::new(
+                table,
+                [
+                    PEERS,
+                    to_nodes::ENCRYPTED,
+                    vpn_only::PINNED,
+                    to_nodes::HIDDEN,
+                ],
+            ),
             extras: Extras::Log,
             detoured: BTreeSet::new(),
         }
@@ -39,6 +47,7 @@ impl<T: ManagedTable> TableWriter<T> {
             desired.peers.clone(),
             desired.encrypted_nodes.clone(),
             desired.pinned.clone(),
+            desired.hidden_nodes.clone(),
         ];
         if stale == StaleObjects::Keep {
             let [peers, encrypted_nodes, ..] = self.writer.last_written()?;
@@ -80,7 +89,7 @@ impl<T: ManagedTable> TableWriter<T> {
         stale: StaleObjects,
     ) -> netlink::Result<usize> {
         let current = self.writer.current(&desired.rules_id);
-        let Some([peers, encrypted_nodes, pinned]) =
+        let Some([peers, encrypted_nodes, pinned, hidden_nodes]) =
             current.filter(|_| self.detoured == desired.detoured)
         else {
             return self.write(desired, stale);
@@ -95,10 +104,12 @@ impl<T: ManagedTable> TableWriter<T> {
             StaleObjects::Keep => &desired.encrypted_nodes - encrypted_nodes,
             StaleObjects::Delete => &desired.encrypted_nodes ^ encrypted_nodes,
         };
-        match self
-            .writer
-            .try_toggle(&[changed_peers, changed_nodes, &desired.pinned ^ pinned])
-        {
+        match self.writer.try_toggle(&[
+            changed_peers,
+            changed_nodes,
+            &desired.pinned ^ pinned,
+            &desired.hidden_nodes ^ hidden_nodes,
+        ]) {
             Some(has_changed) => Ok(report(has_changed)),
             None => self.write(desired, stale),
         }

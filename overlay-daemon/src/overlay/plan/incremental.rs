@@ -66,12 +66,7 @@ impl Plan {
     fn replace_changed_peers(mut self, view: &Arc<View>, config: &Config) -> Option<Self> {
         // Transit routes aren't tracked per peer. With WireGuard, each pass reads all peers from
         // the kernel anyway.
-        let has_transit = self
-            .underlay
-            .tunnels
-            .as_ref()
-            .is_some_and(|state| state.transit.is_some());
-        if has_transit
+        if self.underlay.has_transit()
             || self.desired.has_id_collision
             || !self.view.conflicts().eq(view.conflicts())
         {

@@ -21,6 +21,10 @@ pub(super) fn of(peer: &Node, tunnel: &TunnelPeer, underlay: &Underlay) -> BTree
         .and_then(|state| state.transit.as_deref()?.peers.get(&peer.name))
         .is_some_and(|node| node.is_hidden);
     let findings = &underlay.findings;
+    // Kubernetes names a Node by its InternalIP, so that address stands for the Node in any LAN.
+    if findings.behind_nat.hidden.contains(&peer.name) {
+        return peer.endpoints.iter().copied().collect();
+    }
     let is_own = |ip: &IpAddr| {
         if findings.translated.contains(ip) {
             // This is a NAT router's address, whose other ports may lead to other hosts.
@@ -35,7 +39,9 @@ pub(super) fn of(peer: &Node, tunnel: &TunnelPeer, underlay: &Underlay) -> BTree
             !(is_private(*ip) && findings.unreachable.contains(ip))
         }
     };
-    peer.endpoints.iter().copied().filter(is_own).collect()
+    let dialed = peer.endpoints.iter().copied().filter(is_own);
+    let inner = findings.behind_nat.inner_addresses.get(&peer.name);
+    dialed.chain(inner.into_iter().flatten().copied()).collect()
 }
 
 impl Desired {
@@ -51,6 +57,12 @@ impl Desired {
                 let table = Some(NODE_TABLE);
                 self.routes.insert(ip.into(), PeerRoute { table, ..route });
                 self.firewall.encrypted_nodes.insert(ip);
+                if paths.is_hidden
+                    && paths.lan_endpoint.is_none()
+                    && self.firewall.may_have_hidden_nodes()
+                {
+                    self.firewall.hidden_nodes.insert(ip);
+                }
             }
         }
     }
@@ -58,6 +70,7 @@ impl Desired {
     /// Reverts [`Self::add_node_routes`].
     pub(super) fn remove_node_routes(&mut self, peer: &Node) {
         for ip in &peer.endpoints {
+            self.firewall.hidden_nodes.remove(ip);
             if self.firewall.encrypted_nodes.remove(ip) {
                 self.routes.remove(&IpNetwork::from(*ip));
             }

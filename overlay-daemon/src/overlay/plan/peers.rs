@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
@@ -63,6 +63,10 @@ pub struct PeerPaths {
     pub is_in_handover: bool,
     /// The relay that carries the packets.
     pub relay: Option<gossip::NodeId>,
+    /// Whether the peer is a hidden Kubernetes Node.
+    pub is_hidden: bool,
+    /// See [`TunnelPeer::lan_endpoint`](crate::overlay::wireguard::state::TunnelPeer::lan_endpoint).
+    pub lan_endpoint: Option<SocketAddr>,
 }
 
 impl PeerPaths {

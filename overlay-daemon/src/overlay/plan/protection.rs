@@ -26,7 +26,9 @@ pub(super) struct Protection {
 impl Protection {
     pub fn new(peer: &Node, vtep: Option<Vtep>, underlay: &Underlay, config: &Config) -> Self {
         let addresses = vtep.map(|vtep| underlay.addresses_for(vtep));
+        let is_hidden = underlay.findings.behind_nat.hidden.contains(&peer.name);
         let cause = underlay.trust.encryption_cause(peer, addresses);
+        let cause = cause.or(is_hidden.then_some(EncryptionCause::PeerIsHidden));
         // Ignore a handover step if the addresses or the need for encryption have changed since the
         // step began.
         let applies = |step: &Handover| match step {

@@ -4,6 +4,7 @@ const PEER: &str = "10.8.2.1";
 static UNLISTED: KnownAddresses = KnownAddresses {
     preferred: Vec::new(),
     other: Vec::new(),
+    is_hidden: false,
 };
 
 fn addresses(list: &str) -> Vec<IpAddr> {

@@ -1,11 +1,12 @@
 //! Creates and configures the WireGuard devices.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Instant;
 
 use base::Protocol;
 use curve25519_dalek::MontgomeryPoint;
+use gossip::transit::is_private;
 use ipnetwork::IpNetwork;
 use netlink::link::{self, Wireguard};
 use netlink::wireguard::{self, DeviceChange, DeviceConfig, Peer, PrivateKey, PublicKey};
@@ -69,7 +70,9 @@ impl DesiredTunnels<'_> {
 
 /// The keepalive interval in seconds for a peer on `device`, or 0 for none.
 fn keepalive(device: TunnelDevice, peer: &TunnelPeer) -> u16 {
-    if device == TunnelDevice::Direct && peer.needs_encryption {
+    // While a pair is plain, no other packet would start the handshake through a relay.
+    let is_awaited = peer.awaits_handshake && device == peer.device;
+    if is_awaited || device == TunnelDevice::Direct && peer.needs_encryption {
         KEEPALIVE_SECONDS
     } else {
         0
@@ -157,6 +160,16 @@ impl Tunnels {
             }
             _ => BTreeSet::new(),
         })
+    }
+
+    /// Computes [`TunnelState::endpoints`] as of the last [`Self::refresh`].
+    pub fn endpoints(&self) -> BTreeMap<PublicKey, SocketAddr> {
+        let direct = self.observed[TunnelDevice::Direct.position()].iter();
+        direct
+            .flat_map(|found| &found.device.peers)
+            .filter(|(_, peer)| peer.last_handshake.is_some())
+            .filter_map(|(key, peer)| Some((*key, peer.endpoint?)))
+            .collect()
     }
 
     /// Writes the differences, and returns the number of changes.
@@ -374,7 +387,7 @@ fn changes(
             // Keep the port of the peer's last packet, which may not be the configured one: see
             // `Tunnels::set_port`.
             Endpoint::Host(ip) => current
-                .filter(|current| current.ip() == ip)
+                .filter(|current| current.ip() == ip || may_translate(current.ip(), ip))
                 .or(Some(SocketAddr::new(ip, device.port(desired.config)))),
             // A hidden peer is reached at the source of its last packet. A hole-punching attempt
             // overrides that address. Once the attempt has succeeded, the punched address is only
@@ -399,6 +412,12 @@ fn changes(
     // the sort is stable.
     changes.sort_by_key(|change| !matches!(change, DeviceChange::RemoveAllowedIps(_)));
     changes
+}
+
+/// Whether `seen`, the source of a peer's packets, may be the NAT router in front of its address
+/// `own`. Only that endpoint then reaches the peer.
+fn may_translate(seen: IpAddr, own: IpAddr) -> bool {
+    seen.is_ipv4() == own.is_ipv4() && is_private(own) && !is_private(seen)
 }
 
 /// Returns the endpoint at which the device last reached `peer`. The endpoint stays valid when

@@ -3,13 +3,12 @@
 //!
 //! A pass first calls `with_handshakes` to read the devices, then `write`, and finally `summarize`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
 use base::Backoff;
-use ipnetwork::IpNetwork;
 use netlink::Handle;
 use netlink::wireguard::PublicKey;
 use node_api::config::Config;
@@ -18,9 +17,10 @@ use node_host::tables::ENCRYPTION_TABLE;
 
 use super::devices::{self, DesiredTunnels, Tunnels};
 use super::fail_closed;
+use super::handovers::UntrustedPeers;
 use super::state::{TunnelPeer, TunnelState};
 use crate::membership::sites::Transit;
-use crate::nft::{KernelTable, Monitor};
+use crate::nft::{KernelTable, ManagedTable, Monitor};
 use crate::overlay::stale::StaleObjects;
 
 /// The delay before first polling for outstanding handshakes. The kernel sends no event for them.
@@ -32,8 +32,10 @@ pub(in crate::overlay) struct Encryptor {
     mode: EncryptionMode,
     /// `None` if the node runs no WireGuard.
     tunnels: Option<Tunnels>,
-    /// The nftables table that [`fail_closed`] fills; `None` if the node doesn't need it.
+    /// The nftables table that [`fail_closed`] fills; `None` if the node can never need it.
     table: Option<KernelTable>,
+    /// The port for relayed packets that `table` was last written for.
+    relayed_port: Option<u16>,
     /// Whether the kernel may have barrier routes. If not, passes skip the route dump.
     may_have_routes: bool,
     /// Whether devices may still exist that an earlier daemon created and this one doesn't need.
@@ -67,12 +69,13 @@ impl Encryptor {
         monitor: &Monitor,
         on_drift: impl Fn() + Send + 'static,
     ) -> netlink::Result<Self> {
-        let table = fail_closed::needs_table(config, mode)
+        let table = fail_closed::needs_table(config, mode.possible_relayed_port(config))
             .then(|| monitor.manage(ENCRYPTION_TABLE, on_drift));
         Ok(Self {
             mode,
             tunnels: mode.has_tunnels().then(Tunnels::new).transpose()?,
             table: table.transpose()?,
+            relayed_port: None,
             may_have_routes: true,
             may_have_leftovers: !mode.has_tunnels(),
             lacks_handshakes: false,
@@ -88,22 +91,26 @@ impl Encryptor {
             .unwrap_or_default()
     }
 
-    /// Writes or repairs the barriers. This works even without an uplink. `subnets` are the subnets
-    /// of the peers that need encryption.
+    /// Writes or repairs the barriers. This works even without an uplink.
     pub fn write_barriers(
         &mut self,
         route: &mut Handle,
         config: &Config,
-        subnets: &BTreeSet<IpNetwork>,
+        peers: &UntrustedPeers,
     ) -> netlink::Result<()> {
-        let needs_routes = self.table.is_some() || !subnets.is_empty();
+        let relayed_port = peers.relayed_port(config, self.mode);
+        let needs_routes =
+            fail_closed::needs_table(config, relayed_port) || !peers.subnets.is_empty();
         if needs_routes || self.may_have_routes {
             self.may_have_routes = true;
-            fail_closed::apply_routes(route, config, self.mode, subnets)?;
+            fail_closed::apply_routes(route, config, relayed_port, &peers.subnets)?;
             self.may_have_routes = needs_routes;
         }
-        if let Some(table) = &mut self.table {
-            fail_closed::apply_rules(table, config, self.mode)?;
+        if let Some(table) = &mut self.table
+            && (relayed_port != self.relayed_port || !table.is_intact())
+        {
+            fail_closed::apply_rules(table, config, relayed_port)?;
+            self.relayed_port = relayed_port;
         }
         Ok(())
     }
@@ -133,6 +140,9 @@ impl Encryptor {
         if let Some(tunnels) = &mut self.tunnels {
             tunnels.refresh(route)?;
             state.established = tunnels.established(state.own);
+            if state.transit.is_some() {
+                state.endpoints = tunnels.endpoints();
+            }
         }
         Ok(state)
     }

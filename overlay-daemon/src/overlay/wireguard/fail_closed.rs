@@ -47,10 +47,12 @@ const LOOPBACK: &str = "lo";
 /// Writes the barriers for the peers that the previous daemon knew, and removes the barriers that
 /// the configuration does not need. Returns whether anything changed.
 pub fn apply_at_start(config: &Config, mode: EncryptionMode) -> netlink::Result<bool> {
-    let subnets = UntrustedPeers::load(config).subnets;
-    let has_changed_routes = apply_routes(&mut Handle::new()?, config, mode, &subnets)?;
+    let peers = UntrustedPeers::load(config);
+    let relayed_port = peers.relayed_port(config, mode);
+    let has_changed_routes =
+        apply_routes(&mut Handle::new()?, config, relayed_port, &peers.subnets)?;
     let mut table = KernelTable::unmonitored(ENCRYPTION_TABLE)?;
-    let has_changed_rules = apply_rules(&mut table, config, mode)?;
+    let has_changed_rules = apply_rules(&mut table, config, relayed_port)?;
     Ok(has_changed_routes || has_changed_rules)
 }
 
@@ -61,8 +63,8 @@ pub fn remove() -> netlink::Result<bool> {
     Ok(routes > 0 || had_table)
 }
 
-pub(super) fn needs_table(config: &Config, mode: EncryptionMode) -> bool {
-    config.encryption == Encryption::Required || mode.relayed_port(config).is_some()
+pub(super) fn needs_table(config: &Config, relayed_port: Option<u16>) -> bool {
+    config.encryption == Encryption::Required || relayed_port.is_some()
 }
 
 /// Returns how many unencrypted packets the nftables table has dropped since it was created, as
@@ -80,14 +82,14 @@ pub fn unencrypted_drops(nft: &mut nft::Handle) -> netlink::Result<(u64, u64)> {
 pub(super) fn apply_routes(
     route: &mut Handle,
     config: &Config,
-    mode: EncryptionMode,
+    relayed_port: Option<u16>,
     subnets: &BTreeSet<IpNetwork>,
 ) -> netlink::Result<bool> {
     let mut cidrs = match config.encryption {
         Encryption::Required => config.cluster_cidrs.clone(),
         Encryption::Auto => subnets.iter().copied().collect(),
     };
-    cidrs.extend(mode.relayed_port(config).map(|_| transit::PREFIX));
+    cidrs.extend(relayed_port.map(|_| transit::PREFIX));
     let count = reject_routes::replace(route, &cidrs, BARRIER_METRIC)?;
     if count > 0 {
         info!(count, "updated the routes that block unencrypted packets");
@@ -99,11 +101,10 @@ pub(super) fn apply_routes(
 pub fn apply_rules(
     table: &mut impl ManagedTable,
     config: &Config,
-    mode: EncryptionMode,
+    relayed_port: Option<u16>,
 ) -> netlink::Result<bool> {
-    let has_changed = if needs_table(config, mode) {
-        !table.is_intact()
-            && table.verify_or_replace(|transaction| fill(transaction, config, mode))?
+    let has_changed = if needs_table(config, relayed_port) {
+        table.verify_or_replace(|transaction| fill(transaction, config, relayed_port))?
     } else {
         table.delete()?
     };
@@ -113,7 +114,7 @@ pub fn apply_rules(
     Ok(has_changed)
 }
 
-fn fill(transaction: &mut Transaction, config: &Config, mode: EncryptionMode) {
+fn fill(transaction: &mut Transaction, config: &Config, relayed_port: Option<u16>) {
     // Only add this chain if it gets rules, because even an empty base chain slows every packet.
     if config.encryption == Encryption::Required {
         transaction.add_base_chain(POSTROUTING, Hook::LAST_POSTROUTING);
@@ -122,14 +123,14 @@ fn fill(transaction: &mut Transaction, config: &Config, mode: EncryptionMode) {
     for chain in [TO_PODS, FROM_PODS, SENT, RECEIVED] {
         transaction.add_regular_chain(chain);
     }
-    if mode.relayed_port(config).is_some() {
+    if relayed_port.is_some() {
         transaction.add_regular_chain(TRANSIT);
     }
     let rules = match config.encryption {
-        Encryption::Required => rules(config, mode),
+        Encryption::Required => rules(config, relayed_port),
         Encryption::Auto => [
-            transit_prefilters(config, mode),
-            transit_rules(config, mode),
+            transit_prefilters(relayed_port),
+            transit_rules(config, relayed_port),
         ]
         .concat(),
     };
@@ -140,12 +141,12 @@ fn fill(transaction: &mut Transaction, config: &Config, mode: EncryptionMode) {
 }
 
 /// Returns all rules for `encryption = "required"` in order, each with the name of its chain.
-fn rules(config: &Config, mode: EncryptionMode) -> Vec<(&'static str, Expr)> {
+fn rules(config: &Config, relayed_port: Option<u16>) -> Vec<(&'static str, Expr)> {
     let accept = |rule: Expr| rule.then(Expr::accept());
     let drop = |rule: Expr| rule.counted().then(Expr::drop_packet());
     let mut rules = sent_prefilters(config);
-    rules.extend(received_prefilters(config, mode));
-    rules.extend(transit_rules(config, mode));
+    rules.extend(received_prefilters(config, relayed_port));
+    rules.extend(transit_rules(config, relayed_port));
     // Packets on the tunnels, the bridge and the loopback interface pass.
     rules.push((
         SENT,
@@ -206,7 +207,7 @@ fn sent_prefilters(config: &Config) -> Vec<(&'static str, Expr)> {
 ///
 /// [`FROM_PODS`] accepts everything from the tunnels and the bridge, so packets with a transit
 /// address must not reach it. Transit addresses are IPv6, which lets IPv4 skip their prefilters.
-fn received_prefilters(config: &Config, mode: EncryptionMode) -> Vec<(&'static str, Expr)> {
+fn received_prefilters(config: &Config, relayed_port: Option<u16>) -> Vec<(&'static str, Expr)> {
     let (ipv4, ipv6): (Vec<IpNetwork>, Vec<IpNetwork>) =
         config.cluster_cidrs.iter().partition(|cidr| cidr.is_ipv4());
     let prefilter = |packets: Expr, target| (PREROUTING, packets.then(Expr::goto(target)));
@@ -219,7 +220,7 @@ fn received_prefilters(config: &Config, mode: EncryptionMode) -> Vec<(&'static s
         Expr::destination_port(config.vxlan_port),
         RECEIVED,
     ));
-    rules.extend(transit_prefilters(config, mode));
+    rules.extend(transit_prefilters(relayed_port));
     for cidr in ipv6 {
         rules.push(prefilter(Expr::may_come_from(cidr), FROM_PODS));
     }
@@ -229,8 +230,8 @@ fn received_prefilters(config: &Config, mode: EncryptionMode) -> Vec<(&'static s
 }
 
 /// The prefilters for the packets with a transit address, or none if there are no relays.
-fn transit_prefilters(config: &Config, mode: EncryptionMode) -> Vec<(&'static str, Expr)> {
-    if mode.relayed_port(config).is_none() {
+fn transit_prefilters(relayed_port: Option<u16>) -> Vec<(&'static str, Expr)> {
+    if relayed_port.is_none() {
         return Vec::new();
     }
     let packets = [Expr::may_go_to, Expr::may_come_from].map(|may| may(transit::PREFIX));
@@ -242,8 +243,8 @@ fn transit_prefilters(config: &Config, mode: EncryptionMode) -> Vec<(&'static st
 /// Returns the rules that confine the transit addresses, or none if there are no relays. A relay
 /// can send from any address on its lane, so packets from those addresses must not reach pods or
 /// the host's other services.
-fn transit_rules(config: &Config, mode: EncryptionMode) -> Vec<(&'static str, Expr)> {
-    let Some(relayed_port) = mode.relayed_port(config) else {
+fn transit_rules(config: &Config, relayed_port: Option<u16>) -> Vec<(&'static str, Expr)> {
+    let Some(relayed_port) = relayed_port else {
         return Vec::new();
     };
     // These rules have no counters, so `unencrypted_drops` does not include their packets.

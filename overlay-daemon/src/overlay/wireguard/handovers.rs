@@ -23,6 +23,7 @@ use ipnetwork::IpNetwork;
 use node_api::config::Config;
 use node_api::state_files::UNTRUSTED_PEERS;
 use node_api::trust::AddressPair;
+use node_api::tunnels::EncryptionMode;
 use node_host::state_file::{self, IfDamaged};
 use serde::{Deserialize, Serialize};
 
@@ -79,9 +80,21 @@ pub struct UntrustedPeers {
     pub subnets: BTreeSet<IpNetwork>,
     /// The pairs that await their first handshake, by peer name.
     pub plain_pairs: BTreeMap<String, AddressPair>,
+    /// Whether the last pass knew nodes with transit addresses.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_transit: bool,
 }
 
 impl UntrustedPeers {
+    /// The port for relayed packets that the barriers must admit; `None` without relays.
+    pub fn relayed_port(&self, config: &Config, mode: EncryptionMode) -> Option<u16> {
+        if self.has_transit {
+            mode.possible_relayed_port(config)
+        } else {
+            mode.relayed_port(config)
+        }
+    }
+
     pub fn load(config: &Config) -> Self {
         let path = UNTRUSTED_PEERS.path(&config.state_dir);
         state_file::load(&path, IfDamaged::Ignore).unwrap_or_default()

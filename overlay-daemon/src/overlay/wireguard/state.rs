@@ -32,6 +32,11 @@ pub struct TunnelPeer {
     /// still added to the device, so that it can act as a relay, and can switch to the tunnel
     /// before this node does.
     pub needs_encryption: bool,
+    /// Whether pod traffic stays plain until the first handshake.
+    pub awaits_handshake: bool,
+    /// Set if the direct tunnel works between both nodes' own addresses, without a NAT router in
+    /// between. Only known in a cluster with relays.
+    pub lan_endpoint: Option<SocketAddr>,
     /// The endpoint for the direct device, or `None` if the peer is only reachable through a
     /// relay.
     direct: Option<Endpoint>,
@@ -90,6 +95,8 @@ pub struct TunnelState {
     pub has_ipv6: bool,
     /// The keys of the peers with which each device has completed a handshake.
     pub established: [BTreeSet<PublicKey>; 2],
+    /// With `transit`: the current endpoints of the established peers of the direct device.
+    pub endpoints: BTreeMap<PublicKey, SocketAddr>,
     /// `None` if the cluster has no relays.
     pub transit: Option<Arc<Transit>>,
     pub detours: Arc<Detours>,
@@ -109,12 +116,18 @@ fn transit_ips(transit: &Transit, peer: NodeId) -> BTreeSet<IpNetwork> {
 }
 
 impl TunnelState {
-    /// Builds the WireGuard peer for a node. The caller fills in `pod_cidrs`, `addresses` and
-    /// `needs_encryption`. Returns `None` if no device can reach the node.
+    /// Builds the WireGuard peer for a node. The caller fills in `pod_cidrs`, `addresses`,
+    /// `needs_encryption` and `awaits_handshake`. Returns `None` if no device can reach the node.
     pub fn peer(&self, name: &str, key: PublicKey, address: Option<IpAddr>) -> Option<TunnelPeer> {
         let mut peer = TunnelPeer {
             key,
             needs_encryption: false,
+            awaits_handshake: false,
+            lan_endpoint: self
+                .endpoints
+                .get(&key)
+                .copied()
+                .filter(|it| Some(it.ip()) == address),
             direct: address.map(Endpoint::Host),
             relay: None,
             device: TunnelDevice::Direct,
@@ -129,6 +142,8 @@ impl TunnelState {
         {
             self.add_transit(&mut peer, transit, *node);
         }
+        peer.lan_endpoint
+            .take_if(|_| peer.device == TunnelDevice::Relayed);
         let is_reachable = peer.endpoint(peer.device).is_some();
         is_reachable.then_some(peer)
     }
@@ -136,8 +151,20 @@ impl TunnelState {
     /// Fills in the fields of `peer` that depend on NAT and relays: the relay, the device to use,
     /// the transit addresses and, for a hidden peer, the direct endpoint.
     fn add_transit(&self, peer: &mut TunnelPeer, transit: &Transit, node: TransitNode) {
-        let detour = self.detours.get(&node.id).copied().unwrap_or_default();
+        peer.transit_ips = transit_ips(transit, node.id);
+        let detour = self.detours.get(&node.id).copied();
         let are_both_hidden = transit.are_both_hidden(node);
+        // Hidden Kubernetes Nodes know each other's addresses. They keep to those while there is no
+        // relay, and keep a tunnel that works there until the probes have taken it over.
+        let lacks_relay = || transit.relays_to(node.id).is_empty();
+        let keeps_address = match detour {
+            Some(detour) => detour.endpoint.is_none() && lacks_relay(),
+            None => peer.lan_endpoint.is_some() || lacks_relay(),
+        };
+        if are_both_hidden && peer.direct.is_some() && keeps_address {
+            return;
+        }
+        let detour = detour.unwrap_or_default();
         // Between two hidden nodes, the detour's endpoint is still being tried as long as they use
         // a relay. Otherwise it is known to work.
         if are_both_hidden && detour.is_relayed {
@@ -159,7 +186,6 @@ impl TunnelState {
         if needs_relay && relay.is_some() {
             peer.device = TunnelDevice::Relayed;
         }
-        peer.transit_ips = transit_ips(transit, node.id);
     }
 
     /// This node's address on each lane.

@@ -304,10 +304,10 @@ impl KernelHost {
     }
 
     fn write_barriers(&mut self) {
-        let subnets = self.untrusted.subnets();
+        let peers = self.untrusted.peers();
         let written = self
             .encryptor
-            .write_barriers(&mut self.route, &self.config, subnets);
+            .write_barriers(&mut self.route, &self.config, peers);
         self.note_error(written);
     }
 
@@ -480,8 +480,8 @@ impl KernelHost {
         self.plan = Some(plan);
     }
 
-    /// Updates the plan from `input`, and advances the handovers. If the set of subnets that need
-    /// barriers has changed, also writes the barriers.
+    /// Updates the plan from `input`, and advances the handovers. Also writes the barriers if they
+    /// have to change.
     fn update_plan(
         &mut self,
         input: &ReconcilerInput,
@@ -503,12 +503,12 @@ impl KernelHost {
             observed: &state.observed,
         };
         let has_new_handovers = untrusted.advance(pass);
-        let has_new_subnets = untrusted.remember(pass);
+        let has_new_barriers = untrusted.remember(pass);
         if has_new_handovers {
             state.underlay.handovers = untrusted.handovers();
             plan = Plan::update(None, view, own, &state.underlay, config);
         }
-        if has_new_subnets {
+        if has_new_barriers {
             self.write_barriers();
         }
         plan

@@ -57,9 +57,9 @@ impl Untrusted {
         Arc::clone(self.tracker.steps())
     }
 
-    /// See [`UntrustedPeers::subnets`].
-    pub fn subnets(&self) -> &BTreeSet<IpNetwork> {
-        &self.stored.subnets
+    /// What the barriers are written for.
+    pub fn peers(&self) -> &UntrustedPeers {
+        &self.stored
     }
 
     pub fn check_delay(&self) -> Option<Duration> {
@@ -85,7 +85,7 @@ impl Untrusted {
         self.tracker.update(pairs, Instant::now())
     }
 
-    /// Saves the state that must survive a reboot. Returns whether the subnets have changed.
+    /// Saves the state that must survive a reboot. Returns whether the barriers have to change.
     pub fn remember(&mut self, pass: Pass) -> bool {
         let ranges = &pass.config.cluster_cidrs;
         let is_absent = |subnet: &&IpNetwork| {
@@ -105,15 +105,17 @@ impl Untrusted {
         let current = UntrustedPeers {
             subnets,
             plain_pairs: self.tracker.plain_pairs(),
+            has_transit: pass.underlay.has_transit(),
         };
         if current == self.stored {
             return false;
         }
-        let has_new_subnets = current.subnets != self.stored.subnets;
+        let has_new_barriers = current.subnets != self.stored.subnets
+            || current.has_transit != self.stored.has_transit;
         self.cache.store(current.clone());
         self.cache.hurry();
         self.stored = current;
-        has_new_subnets
+        has_new_barriers
     }
 }
 

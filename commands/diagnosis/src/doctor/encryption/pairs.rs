@@ -7,9 +7,10 @@ use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use local_node::firewall::Blockade;
 use netlink::features::WIREGUARD;
-use node_api::config::{Config, Encryption, MembershipKind, PublicAddress};
+use node_api::config::{Config, Encryption, MembershipKind};
 use node_api::status::{Peer, PeerState, PendingEncryption, Status};
 
+use crate::addresses::is_hidden;
 use crate::doctor::problem::NodeProblem;
 
 /// The maximum number of peers that one problem lists by name or address.
@@ -160,8 +161,7 @@ fn without_handshake(config: &Config, blockades: &[Blockade]) -> (String, String
 /// encryption anyway, because `encryption` is `"required"` or one of the nodes is hidden behind
 /// NAT. Also returns `None` if the advice needs the current list and the status lacks it.
 fn trust_command(peers: &[&Peer], status: &Status, config: &Config) -> Option<String> {
-    let is_hidden = config.public_address == Some(PublicAddress::Hidden)
-        || peers.iter().any(|peer| peer.is_hidden);
+    let is_hidden = is_hidden(config, status) || peers.iter().any(|peer| peer.is_hidden);
     if config.encryption == Encryption::Required || is_hidden {
         return None;
     }

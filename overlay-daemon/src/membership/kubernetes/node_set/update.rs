@@ -27,8 +27,8 @@ impl NodeSet {
 
     /// Applies the changes one by one. Returns `None` if a full evaluation is needed: when there
     /// are many changes or a conflict, when there are notes or rejections (which only a full
-    /// evaluation maintains), or when this node changed, since its site determines every peer's
-    /// address.
+    /// evaluation maintains), when this node changed, since its site determines every peer's
+    /// address, or when the change may concern hidden Nodes.
     fn updated(
         &self,
         mut evaluation: Evaluation,
@@ -40,6 +40,12 @@ impl NodeSet {
             || changed.len() > MAX_CHANGES
             || changed.contains(&config.node_name)
         {
+            return None;
+        }
+        let mut entries = changed.iter().filter_map(|name| self.0.get(name));
+        let may_hide =
+            |entry: &NodeData| entry.is_control_plane || evaluation.nat.hides(entry, config);
+        if evaluation.nat.depends_on(changed) || entries.any(may_hide) {
             return None;
         }
         for name in changed {

@@ -49,6 +49,7 @@ impl Daemon {
             tunnel_keys: watch::channel(None).1,
             endpoints: watch::channel(Vec::new()).1,
             is_trusting: watch::channel(false).1,
+            uses_relays: watch::channel(false).1,
             published: published.subscribe(),
         };
         context.spawn_endless(async move {
