@@ -173,7 +173,7 @@ mod tests {
 
     #[test]
     fn reply_without_its_last_field_is_from_a_daemon_that_is_too_old() {
-        let reply = [Kind::PathReply.header(7), vec![0; 8]].concat();
+        let reply = [Kind::PathReply.header(7), vec![0; 7]].concat();
         assert!(matches!(interpret(&reply, 7), QueryResult::Reply(_)));
         assert_eq!(interpret(&reply[..reply.len() - 1], 7), QueryResult::TooOld);
         assert_eq!(interpret(&reply, 8), QueryResult::Timeout);

@@ -17,7 +17,7 @@ fn node(text: &str) -> KubeNode {
         "spec": {},
         "status": {"addresses": addresses},
     });
-    if words.contains(&"cp") {
+    if words[2..].contains(&"cp") {
         object["metadata"]["labels"][CONTROL_PLANE] = "".into();
     }
     if let Some(region) = value("region=") {
