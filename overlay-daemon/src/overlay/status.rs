@@ -59,7 +59,7 @@ fn unencrypted_pairs(report: &OverlayReport, overdue: &OverduePeers) -> Vec<Warn
             About::HANDSHAKES,
             Severity::Warning,
             format!("traffic to an untrusted peer is not encrypted yet, because {awaited}"),
-            "finish the upgrade of all nodes; `heddle doctor` names the peers and the likely cause",
+            "`heddle doctor` names the peers and the likely cause",
         )
     });
     warnings.collect()

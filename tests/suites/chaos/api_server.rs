@@ -218,7 +218,7 @@ fn expected_destinations(nodes: usize, endpoint: impl Fn(usize) -> usize) -> Des
 fn destinations(member: &Member) -> Result<Destinations> {
     let routes = sh(
         member.node.space(),
-        "ip route show protocol 176 | cut -d ' ' -f 1",
+        "ip route show protocol 176 type unicast | cut -d ' ' -f 1",
     )?;
     let fdb = sh(
         member.node.space(),

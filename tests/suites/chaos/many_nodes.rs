@@ -31,7 +31,8 @@ pub fn daemon_handles_5000_nodes_in_bounded_memory() -> Result {
                 "{watches} watches after {starts} starts: {}",
                 member.log()
             );
-            let routes = inspect::ip(member.node.space(), "route show proto 176")?.len();
+            let routes =
+                inspect::ip(member.node.space(), "route show proto 176 type unicast")?.len();
             ensure!(routes == NODES - 1, "{routes} routes: {}", member.log());
             Ok(())
         })?;

@@ -170,7 +170,7 @@ fn nodes_file_entry(number: usize) -> String {
 fn destinations(member: &Member) -> Result<BTreeSet<String>> {
     let text = sh(
         member.node.space(),
-        "ip route show protocol 176; ip -6 route show protocol 176; bridge fdb show dev vxlan.heddle",
+        "ip route show protocol 176 type unicast; ip -6 route show protocol 176 type unicast; bridge fdb show dev vxlan.heddle",
     )?;
     let destinations = text.lines().map(|line| match line.split_once(" dst ") {
         Some((_, to)) => format!("to {}", to.split(' ').next().unwrap_or_default()),

@@ -31,7 +31,10 @@ pub fn packet_loss_removes_no_peer() -> Result {
             let status = member.status()?;
             let peers = status["peers"].as_object().map_or(0, serde_json::Map::len);
             ensure!(peers == 2, "{status:#}");
-            let routes = sh(member.node.space(), "ip route show protocol 176")?;
+            let routes = sh(
+                member.node.space(),
+                "ip route show protocol 176 type unicast",
+            )?;
             ensure!(routes.lines().count() == 2, "{routes}");
         }
     }

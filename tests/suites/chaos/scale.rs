@@ -73,7 +73,7 @@ fn wait_for_all_peers(member: &Member, count: usize) -> Result<Duration> {
         let lines = |command: &str| -> Result<usize> {
             Ok(sh(member.node.space(), command)?.lines().count())
         };
-        let routes = lines("ip route show protocol 176")?;
+        let routes = lines("ip route show protocol 176 type unicast")?;
         let fdb = lines("bridge fdb show dev vxlan.heddle")?;
         ensure!(
             routes == count && fdb == count,

@@ -47,7 +47,10 @@ impl Host {
     }
 
     fn routes(&self) -> Result<usize> {
-        let routes = sh(self.node.space(), "ip -4 route show protocol 176")?;
+        let routes = sh(
+            self.node.space(),
+            "ip -4 route show protocol 176 type unicast",
+        )?;
         Ok(routes.lines().count())
     }
 

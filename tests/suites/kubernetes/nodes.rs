@@ -176,7 +176,10 @@ fn expect_peers(cluster: &SharedCluster, node: &str, cidrs: &[&str], underlay: &
 /// The destinations of the daemon's routes and FDB entries.
 fn peers(cluster: &SharedCluster, node: &str) -> Result<(BTreeSet<String>, BTreeSet<String>)> {
     let space = cluster.kubernetes.worker(node).node().space();
-    let routes = inspect::ip(space, &format!("route show proto {ROUTE_PROTOCOL}"))?;
+    let routes = inspect::ip(
+        space,
+        &format!("route show proto {ROUTE_PROTOCOL} type unicast"),
+    )?;
     let fdb = space
         .command("bridge")
         .args(["-j", "fdb", "show", "dev", "vxlan.heddle"])

@@ -26,7 +26,7 @@ pub fn changes_are_reported_with_object_and_remedy() -> Result {
         ),
         ("peer_state", "n2", "established"),
         ("peer_state", "n3", "established"),
-        ("kernel", "route", "updated 4 routes"),
+        ("kernel", "route", "updated 10 routes"),
         ("conflist", conflist, "written"),
         ("health", "n1", "ready"),
     ] {

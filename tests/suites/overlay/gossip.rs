@@ -167,7 +167,7 @@ pub fn unreachable_node_is_removed() -> Result {
         ensure!(status["peers"]["n3"]["path"] == "none", "{status:#}");
         let objects = sh(
             first.node.space(),
-            "ip route show protocol 176; bridge fdb show dev vxlan.heddle",
+            "ip route show protocol 176 type unicast; bridge fdb show dev vxlan.heddle",
         )?;
         ensure!(
             !objects.contains("192.0.2.13") && objects.lines().count() == 1,

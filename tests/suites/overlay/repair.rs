@@ -20,8 +20,9 @@ pub fn each_object_is_repaired() -> Result {
         ("IPv6 route", "ip -6 route delete fd32:0:0:2::/64"),
         (
             "all routes",
-            "for dst in $(ip route show protocol 176 | cut -d ' ' -f 1); do ip route delete $dst; done",
+            "for dst in $(ip route show protocol 176 type unicast | cut -d ' ' -f 1); do ip route delete $dst; done",
         ),
+        ("unreachable routes", "ip route flush type unreachable"),
         (
             "nexthop",
             "ip nexthop delete id $(ip nexthop show protocol 176 | head -n 1 | cut -d ' ' -f 2)",

@@ -125,12 +125,13 @@ fn without_peer_key(status: &Status, config: &Config) -> (String, String) {
     let (cause, mut remedy) = if config.membership == MembershipKind::Static {
         (
             "the peer has no \"wireguard_key\" in the nodes file",
-            "upgrade Heddle on the peer, and add the public key that `heddle status` shows there to the file on every node".to_owned(),
+            "add the public key that `heddle status` shows on the peer to the file on every node"
+                .to_owned(),
         )
     } else {
         (
-            "the peer has no WireGuard key, so it is not upgraded, or cannot start WireGuard",
-            "upgrade Heddle on the peer, then run `heddle doctor` there".to_owned(),
+            "the peer has no WireGuard key, so its daemon is stopped, or cannot start WireGuard",
+            "run `heddle doctor` on the peer".to_owned(),
         )
     };
     // A peer whose `trusted_networks` includes this node creates no key, so the cause may be that
@@ -230,7 +231,7 @@ mod tests {
         assert_eq!(problems(&with_peer(|_| {}), &Config::default(), &[]), []);
         for (membership, awaited, expected) in [
             (Gossip, OwnKey, "this node runs no WireGuard"),
-            (Gossip, PeerKey, "it is not upgraded"),
+            (Gossip, PeerKey, "cannot start WireGuard"),
             (Gossip, Handshake, "allow UDP port 7950"),
             (Static, PeerKey, "no \"wireguard_key\" in the nodes file"),
             (Static, Handshake, COMPARE_KEYS),
