@@ -77,7 +77,6 @@ mod rule_comment;
 mod stale;
 mod status;
 mod subnet_routes;
-mod succession;
 mod sysctls;
 mod trusted_links;
 pub mod underlay;
@@ -120,7 +119,12 @@ impl Feature for Overlay {
         context.track::<OverlayReport>();
         context.track::<OverduePeers>();
         context.spawn_endless(overdue::run(state.watch(), state.output()));
-        context.at_exit(succession::at_exit(&config, &state, reconciler.clone()));
+        let (report, worker) = (state.watch::<OverlayReport>(), reconciler.clone());
+        context.at_exit(async move {
+            if report.borrow().may_have_pins {
+                worker.unpin_and_stop().await;
+            }
+        });
         context.spawn_endless(coordinator::run(config, state, reconciler));
         Ok(())
     }

@@ -62,7 +62,7 @@ pub struct Upgrade {
     #[arg(long)]
     no_peer_check: bool,
     /// Do not encrypt traffic between nodes in this network; can be repeated, and replaces the
-    /// node's list. Use the same list on all nodes
+    /// node's list, even if the upgrade fails. Use the same list on all nodes
     #[arg(long = "trusted-network", value_name = "CIDR", value_delimiter = ',')]
     trusted_networks: Option<Vec<IpNetwork>>,
     /// Do not open ports in ufw or firewalld

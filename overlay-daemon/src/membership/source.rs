@@ -103,8 +103,8 @@ pub struct Membership {
     pub warnings: Vec<Warning>,
 }
 
-/// With gossip: the subnets of the members that are not in [`Membership::nodes`], by name. Until the
-/// source reports, these are all members that it has stored.
+/// With gossip or etcd: the subnets of the members that are not in [`Membership::nodes`], by name.
+/// Until gossip reports, these are all members that it has stored.
 pub type AbsentNodes = BTreeMap<String, Vec<IpNetwork>>;
 
 /// Underlay addresses at which peers are to answer a signed ping.

@@ -21,6 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use gossip::transit::is_private;
 use ipnetwork::IpNetwork;
 use netlink::Mac;
 use netlink::link::VxlanInfo;
@@ -292,6 +293,10 @@ impl Desired {
             self.add_node_routes(&tunnel_peer.addresses, &paths);
             tunnel_peer.needs_encryption = protection.cause.is_some();
             tunnel_peer.awaits_handshake = paths.pending_encryption.is_some();
+            // Between other private addresses, a public endpoint is left over from former settings.
+            let own_address = vtep.map(|vtep| underlay.addresses_for(vtep).own);
+            tunnel_peer.may_be_behind_nat =
+                paths.is_hidden || own_address.is_some_and(|ip| !is_private(ip));
             // The MTU of a relayed peer says nothing about its direct path.
             let mtu = if tunnel_peer.device == TunnelDevice::Direct {
                 underlay.findings.transit_mtu(&peer.name)

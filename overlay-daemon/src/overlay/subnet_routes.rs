@@ -23,6 +23,17 @@ pub(super) struct SubnetRoutes {
     present: Option<BTreeSet<IpNetwork>>,
 }
 
+/// What the passes have found out about this node.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct OwnState<'a> {
+    pub endpoints: &'a [IpAddr],
+    /// Whether a VPN or a move restricts the plain paths. The routes then keep packets secret, and
+    /// cannot be disabled.
+    pub is_restricted: bool,
+    /// See [`Desired::withheld_subnets`](super::plan::Desired::withheld_subnets).
+    pub withheld: Option<&'a BTreeSet<IpNetwork>>,
+}
+
 /// What a write has done.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Written {
@@ -38,15 +49,15 @@ impl SubnetRoutes {
         self.present = None;
     }
 
-    /// Writes the differences. `endpoints` are this node's underlay addresses.
+    /// Writes the differences.
     pub fn write(
         &mut self,
         handle: &mut Handle,
         config: &Config,
         input: &ReconcilerInput,
-        endpoints: &[IpAddr],
+        own: OwnState,
     ) -> netlink::Result<Written> {
-        let wanted = wanted(config, input, endpoints);
+        let wanted = wanted(config, input, own);
         let present = match self.present.take() {
             Some(present) => present,
             None => reject_routes::read(handle, SUBNET_METRIC)?,
@@ -66,11 +77,11 @@ impl SubnetRoutes {
     }
 }
 
-fn wanted(config: &Config, input: &ReconcilerInput, endpoints: &[IpAddr]) -> BTreeSet<IpNetwork> {
+fn wanted(config: &Config, input: &ReconcilerInput, own: OwnState) -> BTreeSet<IpNetwork> {
+    let is_enabled = own.is_restricted || !config.disabled_guards.contains(&Guard::DefaultRoute);
     // With native routing, the default route is the way to other nodes' pods.
-    let is_guarded =
-        config.routing != Routing::Native && !config.disabled_guards.contains(&Guard::DefaultRoute);
-    let mut subnets: Vec<&IpNetwork> = Vec::new();
+    let is_guarded = is_enabled && config.routing != Routing::Native;
+    let mut subnets: Vec<&IpNetwork> = own.withheld.into_iter().flatten().collect();
     // Routers that know this node's subnets would send packets for them straight back.
     if is_guarded || config.is_routed() {
         subnets.extend(&input.own.pod_cidrs);
@@ -81,6 +92,6 @@ fn wanted(config: &Config, input: &ReconcilerInput, endpoints: &[IpAddr]) -> BTr
         subnets.extend(input.absent_nodes.values().flatten());
     }
     // The overlay doesn't route a subnet that would cut this node off from its own network.
-    let spares_uplink = |subnet: &IpNetwork| !endpoints.iter().any(|ip| subnet.contains(*ip));
+    let spares_uplink = |subnet: &IpNetwork| !own.endpoints.iter().any(|ip| subnet.contains(*ip));
     subnets.into_iter().copied().filter(spares_uplink).collect()
 }

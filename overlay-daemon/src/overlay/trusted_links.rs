@@ -9,7 +9,8 @@
 //!   VPNs until a peer answers a signed ping at a trusted address.
 //!
 //! Such an answer also shows that an address is reachable without its VPN, and releases its pin. A
-//! laptop can thus return to the LAN that its VPN leads to.
+//! laptop can thus return to the LAN that its VPN leads to. Other sources have no such answers. There,
+//! a peer that worked until a VPN took over its route may return to the ordinary link.
 //!
 //! Nothing here does I/O: `worker::links` looks up the routes, and stores the state.
 
@@ -50,6 +51,9 @@ struct Pin {
     /// `None` if the peer has answered outside any VPN, so that it isn't assumed to be in
     /// [`TrustedLinks::own_vpn`].
     route: Option<VpnRoute>,
+    /// Whether the pin ends with the VPN's route, because the peer has worked without it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_optional: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,6 +87,8 @@ pub struct PeerAddress<'a> {
     pub is_in_lan: bool,
     /// Whether the peer has answered a ping there, which was sent since the address lost its path.
     pub has_answered: bool,
+    /// Whether the peer has worked up to this pass, on whatever link it had.
+    pub was_working: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -162,9 +168,14 @@ impl TrustedLinks {
         let stored = self.pins.get(&peer.address).map(|pin| pin.route.clone());
         let pinned = stored.clone().flatten();
         let expected = stored.unwrap_or_else(|| self.assumed_route(peer.address));
+        let is_optional = match self.pins.get(&peer.address) {
+            Some(pin) => pin.is_optional,
+            None => peer.was_working && self.own_vpn.is_none(),
+        };
         let pin = |route: Option<VpnRoute>| Pin {
             node: peer.node.to_owned(),
             route,
+            is_optional,
         };
 
         let is_new_pin = |found: &FoundRoute| {
@@ -173,7 +184,8 @@ impl TrustedLinks {
                 Some(pinned) => found.prefix >= pinned.prefix,
                 None => found.prefix >= MIN_PREFIX && !peer.is_in_lan,
             };
-            found.is_vpn && (is_same_vpn || found.link == uplink.name || is_specific)
+            let is_backup = peer.has_answered && found.prefix >= MIN_PREFIX;
+            found.is_vpn && (is_same_vpn || found.link == uplink.name || is_specific || is_backup)
         };
         if let Some(found) = peer.route.clone().filter(is_new_pin) {
             let prefix = match expected {
@@ -191,7 +203,7 @@ impl TrustedLinks {
 
         let expected = expected?;
         let found = peer.route.as_ref();
-        if found.is_some_and(|found| found.prefix >= expected.prefix) {
+        if is_optional || found.is_some_and(|found| found.prefix >= expected.prefix) {
             self.pins.remove(&peer.address);
             return None;
         }

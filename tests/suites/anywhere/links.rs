@@ -113,8 +113,12 @@ impl Pair {
 pub fn peer_stays_in_a_recreated_vpn_without_daemon_and_table() -> Result {
     let mut pair = Pair::with_gossip(Client::SingleAddress, "wg0")?;
     pair.restart_vpn()?;
+    pair.home.stop(false)?;
+    pair.restart_vpn()?;
+    pair.home.start()?;
+    pair.home.wait_ready(1)?;
     pair.expect_no_leak(|pair| {
-        pair.home.stop(false)?;
+        pair.home.stop(true)?;
         pair.sh("nft flush ruleset; ip route flush dev wg0")
     })?;
     pair.expect_no_leak(|pair| {
@@ -138,7 +142,8 @@ pub fn peer_stays_in_an_ipv6_vpn() -> Result {
 
 /// Without `underlay`, the daemon falls back to the default route's interface.
 pub fn kubernetes_node_waits_for_its_vpn_also_after_a_restart() -> Result {
-    let config = "membership = \"kubernetes\"\nkubeconfig = \"/etc/heddle/kubeconfig\"";
+    // The protection must not depend on that guard.
+    let config = "membership = \"kubernetes\"\nkubeconfig = \"/etc/heddle/kubeconfig\"\ndisabled_guards = [\"default_route\"]";
     let mut pair = Pair::new(Client::SingleAddress, Some(config), |internet, members| {
         let api = SocketAddr::from(([192, 0, 1, 1], 8000));
         let nodes = BTreeMap::from([

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use lab::inspect::sh;
 use lab::kubernetes::{ApiResponse, FakeApiServer, FakeObjects, new_node};
 use lab::nat::{Nat, Site};
@@ -100,7 +100,7 @@ pub fn homes_stay_connected_and_unreadable_through_failures() -> Result {
     };
     reach_kubelet(&servers[0])?;
 
-    let mut traffic = Traffic::start(&b, &a)?;
+    let mut traffic = Traffic::start(&a, &b)?;
     let (failed, other) = if relay == "s1" { (0, 1) } else { (1, 0) };
     internet.plugged(&servers[failed].node, false)?;
     wait_for_route(&a, &b, &[servers[other].node.name()])?;
@@ -159,7 +159,10 @@ pub fn workers_in_one_lan_are_upgraded_and_return_without_loss() -> Result {
             member.start()?;
             member.wait_for("readiness", |status| status["ready"] == true)?;
             traffic.meter.wait_for_datagrams(200)?;
-            traffic.expect_no_loss(&format!("the restart of {}", member.node.name()))?;
+            let restart = format!("the restart of {}", member.node.name());
+            traffic
+                .expect_no_loss(&restart)
+                .with_context(|| member.log())?;
         }
         wait_for_workers(&members, is_encrypted)?;
         traffic.expect_no_loss("the change of the path")?;

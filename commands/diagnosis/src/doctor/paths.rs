@@ -211,7 +211,7 @@ fn probe_unreachable(name: &str, peer: &Peer, config: &Config, status: &Status) 
     // In this node's network, a hidden Node's address leads nowhere, or to another machine.
     if peer.is_hidden && config.membership == MembershipKind::Kubernetes {
         let remedy = format!(
-            "kubectl heddle doctor --node {name}; its router and the control plane's firewall must let it reach UDP port {} of the control plane",
+            "read the daemon's log on {name} with `crictl logs`; its router and the control plane's firewall must let it reach UDP port {} of the control plane",
             config.wireguard_port
         );
         let cause =

@@ -125,6 +125,14 @@ impl EtcdRecords {
         claims.map(|(cidr, _)| *cidr)
     }
 
+    /// Each claimed CIDR with the name of its node. Leaves out reservations.
+    pub fn claimed(&self) -> impl Iterator<Item = (&str, IpNetwork)> {
+        self.claims.iter().filter_map(|(cidr, claim)| {
+            let claim = claim.value.as_ref().filter(|it| it.instance.is_some())?;
+            Some((claim.node.as_str(), *cidr))
+        })
+    }
+
     /// The public keys of all registered nodes, by name.
     pub fn node_keys(&self) -> BTreeMap<String, PublicKey> {
         let records = self.nodes.iter();

@@ -1,5 +1,6 @@
 //! Translates the known keys into the membership.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use node_api::status::Warning;
@@ -53,6 +54,25 @@ impl EtcdDriver {
         let unregistered = self.peers.report(&self.reachability, &mut membership);
         if !unregistered.is_empty() {
             membership.warnings.push(no_record(&unregistered));
+        }
+        let present: BTreeSet<_> = membership
+            .nodes
+            .iter()
+            .map(|node| node.name.as_str())
+            .collect();
+        for (name, cidr) in self.records.claimed() {
+            let is_valid = self
+                .config
+                .cluster_cidrs
+                .iter()
+                .any(|range| node_api::contains(*range, cidr));
+            if is_valid && name != self.config.node_name && !present.contains(name) {
+                membership
+                    .absent_nodes
+                    .entry(name.to_owned())
+                    .or_default()
+                    .push(cidr);
+            }
         }
         // Don't reject a working peer, whatever its record contains.
         let states = &membership.states;

@@ -30,7 +30,7 @@ pub(super) const CHAINS: [(&str, Option<Hook>); 2] = [(STRAYING, None), (LEAVING
 
 /// The addresses to which the guard has dropped replies. Somebody has connected from such an
 /// address, so it is in use outside the cluster.
-const UNANSWERED: AddressSet = AddressSet("unanswered4", "unanswered6");
+pub(super) const UNANSWERED: AddressSet = AddressSet("unanswered4", "unanswered6");
 /// How long an address stays in that set after the last reply.
 pub const UNANSWERED_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 const MAX_UNANSWERED: u32 = 1024;

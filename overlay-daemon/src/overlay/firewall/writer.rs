@@ -9,6 +9,7 @@ use ipnetwork::IpNetwork;
 use node_host::tables::TABLE;
 use tracing::{info, warn};
 
+use super::default_route::UNANSWERED;
 use super::{Extras, Firewall, PEERS, detoured, to_nodes, vpn_only};
 use crate::nft::{ManagedTable, SetWriter, lacks_feature};
 use crate::overlay::stale::StaleObjects;
@@ -50,18 +51,29 @@ impl<T: ManagedTable> TableWriter<T> {
             desired.hidden_nodes.clone(),
         ];
         if stale == StaleObjects::Keep {
-            let [peers, encrypted_nodes, ..] = self.writer.last_written()?;
+            let [peers, encrypted_nodes, _, hidden_nodes] = self.writer.last_written()?;
             wanted[0].extend(peers.difference(&desired.refused));
             // Otherwise, after a restart, pods would send unencrypted packets to the nodes that the
             // daemon doesn't know yet.
             wanted[1].extend(encrypted_nodes);
+            if desired.may_have_hidden_nodes() {
+                wanted[3].extend(hidden_nodes);
+            }
         }
         if desired.tunnel_port.is_none() {
             wanted[1].clear();
         }
         let has_new_detours = self.patch_detours(desired);
+        // A new table takes over the evidence that `heddle doctor` reports.
+        let mut unanswered = BTreeSet::new();
+        if !desired.exits.0.is_empty() && self.writer.current(&desired.rules_id).is_none() {
+            unanswered = UNANSWERED.read_from(&mut self.writer.table)?;
+        }
         let mut write_with = |extras| {
-            let define = |transaction: &mut _| desired.define(transaction, extras);
+            let define = |transaction: &mut _| {
+                desired.define(transaction, extras);
+                UNANSWERED.update(transaction, &BTreeSet::new(), &unanswered);
+            };
             self.writer.write(&desired.rules_id, wanted.clone(), define)
         };
         let mut extras = self.extras;
@@ -78,6 +90,21 @@ impl<T: ManagedTable> TableWriter<T> {
         }
         self.extras = extras;
         Ok(report(has_new_detours) + report(has_changed))
+    }
+
+    /// Writes the table if it lacks a detour. Call this before changing the routes: once a peer's
+    /// route has left the uplink, the table drops the peer's packets there. Adds no encrypted nodes,
+    /// because these need their routes first.
+    pub fn write_new_detours(&mut self, desired: &Firewall) -> netlink::Result<usize> {
+        if desired.detoured.is_subset(&self.detoured) {
+            return Ok(0);
+        }
+        let early = Firewall {
+            encrypted_nodes: BTreeSet::new(),
+            hidden_nodes: BTreeSet::new(),
+            ..desired.clone()
+        };
+        self.write(&early, StaleObjects::Keep)
     }
 
     /// Like [`Self::write`], but assumes that only the peers at `addresses` changed since the last
@@ -100,15 +127,17 @@ impl<T: ManagedTable> TableWriter<T> {
             is_wanted != peers.contains(ip)
         };
         let changed_peers = addresses.iter().copied().filter(has_changed).collect();
-        let changed_nodes = match stale {
-            StaleObjects::Keep => &desired.encrypted_nodes - encrypted_nodes,
-            StaleObjects::Delete => &desired.encrypted_nodes ^ encrypted_nodes,
+        let changed = |wanted: &BTreeSet<IpAddr>, written| match stale {
+            StaleObjects::Keep => wanted - written,
+            StaleObjects::Delete => wanted ^ written,
         };
+        let changed_nodes = changed(&desired.encrypted_nodes, encrypted_nodes);
+        let changed_hidden = changed(&desired.hidden_nodes, hidden_nodes);
         match self.writer.try_toggle(&[
             changed_peers,
             changed_nodes,
             &desired.pinned ^ pinned,
-            &desired.hidden_nodes ^ hidden_nodes,
+            changed_hidden,
         ]) {
             Some(has_changed) => Ok(report(has_changed)),
             None => self.write(desired, stale),

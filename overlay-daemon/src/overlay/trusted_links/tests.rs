@@ -23,10 +23,10 @@ fn uplink<'a>(name: &'a str, endpoints: &'a [IpAddr]) -> OwnLink<'a> {
 }
 
 /// Runs a pass. `route` is the link and prefix length of the route to the peer, such as `wg0/16`,
-/// with `!` appended if the peer has answered. Returns the peer's VPN, `-` before it if that is
+/// with `!` appended if the peer has answered, or `+` if it has worked so far. Returns the peer's VPN, `-` before it if that is
 /// down, or `free`.
 fn pass(links: &mut TrustedLinks, uplink: OwnLink, route: &str) -> String {
-    let found = route.trim_end_matches('!').split_once('/');
+    let found = route.trim_end_matches(['!', '+']).split_once('/');
     let peer = PeerAddress {
         node: "n2",
         address: PEER.parse().unwrap(),
@@ -38,6 +38,7 @@ fn pass(links: &mut TrustedLinks, uplink: OwnLink, route: &str) -> String {
         }),
         is_in_lan: false,
         has_answered: route.ends_with('!'),
+        was_working: route.ends_with('+'),
     };
     links.follow_uplink(uplink);
     let vpn = links.follow_peer(peer, uplink);
@@ -99,6 +100,28 @@ fn answer_releases_a_pin_unless_the_node_is_still_in_the_vpn() {
     play(&["wg0 wg0/16 wg0", "wg0 eth0/0! -wg0"]);
     play(&["wg0 wg0/16 wg0", "eth0 eth0/0! free", "eth0 eth0/0 free"]);
     play(&["eth0 wg0/16! wg0", "eth0 eth0/0! free", "eth0 wg0/8 wg0"]);
+}
+
+#[test]
+fn answer_through_another_vpn_moves_the_pin_there() {
+    play(&[
+        "wg0 wg0/32 wg0",
+        "wg0 wg1/24 -wg0",
+        "wg0 wg1/24! wg1",
+        "wg0 wg0/32 wg0",
+    ]);
+}
+
+#[test]
+fn peer_that_worked_before_a_vpn_appeared_does_not_need_it() {
+    play(&[
+        "eth0 eth0/0 free",
+        "eth0 wg0/16+ wg0",
+        "eth0 wg0/16 wg0",
+        "eth0 eth0/0 free",
+    ]);
+    play(&["eth0 wg0/16 wg0", "eth0 wg0/16+ wg0", "eth0 eth0/0+ -wg0"]);
+    play(&["wg0 wg0/16+ wg0", "eth0 eth0/0+ -wg0"]);
 }
 
 #[test]

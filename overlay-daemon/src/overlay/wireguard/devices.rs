@@ -387,7 +387,7 @@ fn changes(
             // Keep the port of the peer's last packet, which may not be the configured one: see
             // `Tunnels::set_port`.
             Endpoint::Host(ip) => current
-                .filter(|current| current.ip() == ip || may_translate(current.ip(), ip))
+                .filter(|current| current.ip() == ip || may_translate(current.ip(), ip, peer))
                 .or(Some(SocketAddr::new(ip, device.port(desired.config)))),
             // A hidden peer is reached at the source of its last packet. A hole-punching attempt
             // overrides that address. Once the attempt has succeeded, the punched address is only
@@ -416,8 +416,11 @@ fn changes(
 
 /// Whether `seen`, the source of a peer's packets, may be the NAT router in front of its address
 /// `own`. Only that endpoint then reaches the peer.
-fn may_translate(seen: IpAddr, own: IpAddr) -> bool {
-    seen.is_ipv4() == own.is_ipv4() && is_private(own) && !is_private(seen)
+fn may_translate(seen: IpAddr, own: IpAddr, peer: &TunnelPeer) -> bool {
+    peer.may_be_behind_nat
+        && seen.is_ipv4() == own.is_ipv4()
+        && is_private(own)
+        && !is_private(seen)
 }
 
 /// Returns the endpoint at which the device last reached `peer`. The endpoint stays valid when

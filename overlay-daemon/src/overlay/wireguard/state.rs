@@ -34,6 +34,8 @@ pub struct TunnelPeer {
     pub needs_encryption: bool,
     /// Whether pod traffic stays plain until the first handshake.
     pub awaits_handshake: bool,
+    /// Whether a NAT router may be in front of the peer's private address.
+    pub may_be_behind_nat: bool,
     /// Set if the direct tunnel works between both nodes' own addresses, without a NAT router in
     /// between. Only known in a cluster with relays.
     pub lan_endpoint: Option<SocketAddr>,
@@ -116,13 +118,14 @@ fn transit_ips(transit: &Transit, peer: NodeId) -> BTreeSet<IpNetwork> {
 }
 
 impl TunnelState {
-    /// Builds the WireGuard peer for a node. The caller fills in `pod_cidrs`, `addresses`,
-    /// `needs_encryption` and `awaits_handshake`. Returns `None` if no device can reach the node.
+    /// Builds the WireGuard peer for a node. The caller fills in `pod_cidrs`, `addresses` and the
+    /// flags. Returns `None` if no device can reach the node.
     pub fn peer(&self, name: &str, key: PublicKey, address: Option<IpAddr>) -> Option<TunnelPeer> {
         let mut peer = TunnelPeer {
             key,
             needs_encryption: false,
             awaits_handshake: false,
+            may_be_behind_nat: false,
             lan_endpoint: self
                 .endpoints
                 .get(&key)

@@ -11,10 +11,11 @@ use node_api::host::identity::StoredIdentity;
 use node_api::names::DEVICES;
 use node_api::state_files::TRUSTED_LINKS;
 use node_api::view::View;
+use tokio::sync::watch;
 
 use crate::core::State;
 use crate::core::cache::Cache;
-use crate::membership::source::AddressTest;
+use crate::membership::source::{AddressTest, OwnNode};
 use crate::overlay::ReconcilerInput;
 use crate::overlay::plain_links::{PlainLinks, VpnLink};
 use crate::overlay::trusted_links::{FoundRoute, OwnLink, PeerAddress, TrustedLinks};
@@ -31,6 +32,11 @@ pub(super) struct LinkTracker {
     test: AddressTest,
     /// This node's addresses when `test` began.
     tested_from: Vec<IpAddr>,
+    /// The names of the peers that answer probes.
+    reachable: watch::Receiver<BTreeSet<String>>,
+    /// Whether `reachable` may vouch for a link: without gossip, once a pass has seen all peers.
+    /// Before that, it may be inherited from a daemon that recorded no pins.
+    may_use_probes: bool,
 }
 
 impl LinkTracker {
@@ -53,11 +59,18 @@ impl LinkTracker {
             links: Arc::default(),
             test: AddressTest::default(),
             tested_from: Vec::new(),
+            reachable: state.shared::<OwnNode>().reachable.subscribe(),
+            may_use_probes: false,
         }
     }
 
     pub fn links(&self) -> &Arc<PlainLinks> {
         &self.links
+    }
+
+    /// Whether the node relies on a VPN, or has moved.
+    pub fn is_restricted(&self) -> bool {
+        self.trusted.knows_vpn() || self.links.moved.is_some()
     }
 
     pub fn test(&self) -> &AddressTest {
@@ -102,6 +115,7 @@ impl LinkTracker {
             self.plan_test(&links, peers(view, input), underlay);
         }
         if input.is_complete {
+            self.may_use_probes = !has_gossip;
             self.trusted
                 .retain_pins(|name, address| match view.node(name) {
                     Some(node) => node.endpoints.contains(&address),
@@ -146,6 +160,7 @@ impl LinkTracker {
                 route: find_route(route, &mut known_links, own, address)?,
                 is_in_lan: !uplink.is_vpn && underlay.is_on_link(address),
                 has_answered: answers.contains(&address),
+                was_working: self.may_use_probes && self.reachable.borrow().contains(node),
             };
             if let Some(vpn) = self.trusted.follow_peer(peer, uplink) {
                 vpns.insert(address, vpn);
@@ -210,7 +225,9 @@ fn find_route(
     }))
 }
 
-/// Removes the VPNs from the FDB entries. See [`crate::overlay::succession`].
+/// Removes the VPNs from the FDB entries, before the daemon exits. An entry names its link by index,
+/// and nobody would update it when the link is recreated: the previous release does not, either. The
+/// chain in `firewall::vpn_only` still holds.
 pub(super) fn unpin_fdb(route: &mut Handle) -> netlink::Result<()> {
     for name in DEVICES {
         let Some(device) = route.link(name)? else {

@@ -45,7 +45,7 @@ use crate::overlay::observed::Observed;
 use crate::overlay::offloads::{OffloadedLinks, Offloads};
 use crate::overlay::plan::{AffectedKeys, Desired, Plan};
 use crate::overlay::stale::StaleObjects;
-use crate::overlay::subnet_routes::SubnetRoutes;
+use crate::overlay::subnet_routes::{OwnState, SubnetRoutes};
 use crate::overlay::underlay::Underlay;
 use crate::overlay::wireguard::devices::DesiredTunnels;
 use crate::overlay::wireguard::encryption::Encryptor;
@@ -286,10 +286,15 @@ impl KernelHost {
     /// Returns the number of changed routes.
     fn write_subnet_routes(&mut self, input: &ReconcilerInput) -> usize {
         let underlay = self.reporter.draft.underlay.as_ref();
-        let endpoints = underlay.map_or(&[][..], |underlay| &underlay.endpoints);
+        let plan = self.plan.as_ref();
+        let own = OwnState {
+            endpoints: underlay.map_or(&[][..], |underlay| &underlay.endpoints),
+            is_restricted: self.links.is_restricted(),
+            withheld: plan.map(|plan| &plan.desired().withheld_subnets),
+        };
         match self
             .subnet_routes
-            .write(&mut self.route, &self.config, input, endpoints)
+            .write(&mut self.route, &self.config, input, own)
         {
             Ok(written) => {
                 self.reporter.draft.own_changes += u64::from(written.has_new_subnets);
@@ -379,7 +384,10 @@ impl KernelHost {
         let mut state = KernelState { underlay, observed };
         let continues = || !(is_preemptible && self.inbox.has_input());
         match state.observed.refresh(&mut self.route, continues) {
-            Ok(true) => self.reconcile(input, view, state, Scope::All),
+            Ok(true) => {
+                self.reconcile(input, view, state, Scope::All);
+                self.write_subnet_routes(input);
+            }
             Ok(false) => {
                 self.cached = Some(state);
                 return ControlFlow::Break(());
@@ -532,6 +540,10 @@ impl KernelHost {
             self.links
                 .update(&mut self.route, &self.config, input, view, underlay)?;
         underlay.plain_links = Arc::clone(self.links.links());
+        if has_new_links {
+            // These routes must be in place before a peer's route is withdrawn.
+            self.write_subnet_routes(input);
+        }
         let report = &mut self.reporter.draft;
         report.own_changes += u64::from(has_new_links);
         report.may_have_pins |= !underlay.plain_links.vpns.is_empty();
@@ -594,6 +606,8 @@ impl KernelHost {
         // The first VXLAN device always has to exist. If it is missing, the paths wait for a later
         // pass.
         if self.vxlan_indices[0].is_some() {
+            let count = self.table.write_new_detours(&desired.firewall)?;
+            self.reporter.count_writes(NFTABLES, count);
             self.write_paths(desired, underlay.index, observed, affected);
         }
         if affected.is_none() {

@@ -155,10 +155,12 @@ pub fn only_heddles_own_replies_are_dropped_and_doctor_names_the_route() -> Resu
         sh(router, &format!("socat -u /dev/null {to}"))
     };
     wait::until(TIMEOUT, "the other program's port", || connect(81))?;
+    sh(web.pod.space(), "sysctl -qw net.ipv4.tcp_synack_retries=0")?;
     ensure!(connect(82).is_err());
 
-    // The warning must outlast the counters, which a restart discards.
+    // The warning must outlast the daemon's counters, and a replacement of the table.
     member.stop(false)?;
+    sh(member.node.space(), "nft add chain inet heddle foreign")?;
     member.start()?;
     member.wait_ready(0)?;
     let subnet = site.to_string().replace(".0.1", ".0.0/24");

@@ -57,6 +57,10 @@ pub fn problems(status: &Status, config: &Config, blockades: &[Blockade]) -> Vec
         if let Some(command) = trust_command(&peers, status, config) {
             remedy += &format!("; or, if you trust the network between the nodes, {command}");
         }
+        let has_hidden_node = is_hidden(config, status) || peers.iter().any(|peer| peer.is_hidden);
+        if has_hidden_node && config.membership == MembershipKind::Kubernetes {
+            remedy += "; or, if no NAT separates the Nodes, give them and the control plane the same label topology.kubernetes.io/region";
+        }
         let reason = first.encryption_reason.as_deref().unwrap_or_default();
         let text = format!("{effect} ({reason}): {cause}");
         problems.push(NodeProblem::error(subject(&names), text, remedy));

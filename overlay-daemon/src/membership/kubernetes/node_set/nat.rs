@@ -30,6 +30,9 @@ const MAX_RELAYS: usize = 5;
 pub(in crate::membership::kubernetes) struct NatLayout {
     /// The region of each hub, by name.
     hubs: BTreeMap<String, Option<Box<str>>>,
+    /// Whether the cluster had a hub, and has no control-plane Node now. Deleting that Node or its
+    /// label does not take the workers out from behind their routers.
+    has_lost_hubs: bool,
     /// `None` unless a Node is hidden and this node has a Node.
     transit: Option<Arc<Transit>>,
     peers: Arc<NodesBehindNat>,
@@ -43,22 +46,22 @@ impl NatLayout {
         membership.warnings.extend(self.warnings.iter().cloned());
         if self.transit.as_ref().is_some_and(|it| it.own.is_hidden) {
             membership.known_addresses.is_hidden = true;
-            membership.notes.push(format!(
-                "this Node is taken to be behind NAT: it connects out to its peers, or reaches them through the control plane ({})",
-                self.hubs.keys().join(", ")
-            ));
+            let note = "this Node is taken to be behind NAT: it connects out to its peers, or reaches them through the control plane";
+            membership.notes.push(note.to_owned());
         }
     }
 
     /// Whether the layout can differ after a change to these Nodes, whatever their new state is.
     pub(super) fn depends_on(&self, changed: &[String]) -> bool {
         let has_hidden_nodes = self.transit.is_some() || !self.peers.hidden.is_empty();
-        has_hidden_nodes || changed.iter().any(|name| self.hubs.contains_key(name))
+        has_hidden_nodes
+            || self.has_lost_hubs
+            || changed.iter().any(|name| self.hubs.contains_key(name))
     }
 
     pub(super) fn hides(&self, entry: &NodeData, config: &Config) -> bool {
         let is_with_hub = entry.region.is_some() && self.hubs.values().contains(&entry.region);
-        !self.hubs.is_empty()
+        (self.has_lost_hubs || !self.hubs.is_empty())
             && !entry.is_control_plane
             && !is_with_hub
             && entry.outer_address(config).is_some_and(is_private)
@@ -70,8 +73,12 @@ impl NodeData {
     fn outer_address(&self, config: &Config) -> Option<IpAddr> {
         let mut external = self.addresses.other.iter().copied();
         let external = external.find(|ip| config.public_address.is_some() && !is_private(*ip));
-        // IPv4 sorts first, and the daemon will prefer it.
-        let internal = self.addresses.preferred.iter().min();
+        // The daemon will prefer IPv4.
+        let internal = self
+            .addresses
+            .preferred
+            .iter()
+            .min_by_key(|ip| ip.is_ipv6());
         let own = self.node.endpoints.first().or(internal);
         external.or(own.or(self.addresses.other.first()).copied())
     }
@@ -100,6 +107,11 @@ impl NodeSet {
         layout.hubs = hubs
             .map(|(name, hub)| (name.clone(), hub.region.clone()))
             .collect();
+        layout.has_lost_hubs = self
+            .0
+            .get(&config.node_name)
+            .is_some_and(NodeData::uses_relays)
+            && !self.0.values().any(|entry| entry.is_control_plane);
         if !self.0.values().any(|entry| layout.hides(entry, config)) {
             return layout;
         }

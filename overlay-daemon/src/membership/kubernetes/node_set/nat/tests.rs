@@ -88,19 +88,18 @@ fn private_workers_are_hidden_only_under_a_public_control_plane() {
             ],
             "w",
         ),
-        (
-            &[
-                "own 192.0.2.2",
-                "cp 192.0.2.1 cp",
-                "cp 192.0.2.1",
-                "w 10.0.0.3",
-            ],
-            "",
-        ),
     ] {
         let membership = membership(nodes, &config());
         assert_eq!(hidden(&membership), expected, "{nodes:?}");
         assert_eq!(membership.transit.is_none(), expected.is_empty());
+    }
+}
+
+#[test]
+fn workers_stay_hidden_when_the_control_plane_loses_its_label() {
+    for (own, expected) in [("own 10.0.0.2", "w own"), ("own 10.0.0.2 old", "")] {
+        let nodes = [own, "w 10.0.0.3", "cp 192.0.2.1 cp", "cp 192.0.2.1"];
+        assert_eq!(hidden(&membership(&nodes, &config())), expected);
     }
 }
 
