@@ -64,10 +64,13 @@ impl<T: ManagedTable> TableWriter<T> {
             wanted[1].clear();
         }
         let has_new_detours = self.patch_detours(desired);
-        // A new table takes over the evidence that `heddle doctor` reports.
+        // A new table takes over the evidence that `heddle doctor` reports, except for the clients
+        // that have got a route.
         let mut unanswered = BTreeSet::new();
         if !desired.exits.0.is_empty() && self.writer.current(&desired.rules_id).is_none() {
             unanswered = UNANSWERED.read_from(&mut self.writer.table)?;
+            let routed = desired.exits.0.values().flat_map(|exit| &exit.exceptions);
+            unanswered.retain(|client| !routed.clone().any(|site| site.contains(*client)));
         }
         let mut write_with = |extras| {
             let define = |transaction: &mut _| {
