@@ -16,6 +16,7 @@ pub fn cases() -> Vec<Case> {
     cases![
         NEEDS.into_iter().chain([Need::Program("etcd"), Need::Program("etcdctl")]);
         claims::nodes_claim_cidrs_and_connect,
+        claims::packets_for_an_absent_nodes_claim_are_rejected,
         claims::running_node_keeps_its_name_and_cidrs,
         claims::renamed_node_keeps_its_cidrs,
         claims::clone_is_reported_and_joins_with_another_name,

@@ -56,6 +56,19 @@ pub fn nodes_claim_cidrs_and_connect() -> Result {
     Ok(())
 }
 
+pub fn packets_for_an_absent_nodes_claim_are_rejected() -> Result {
+    let (mut cluster, _store) = cluster(1, "grace_seconds = 1")?;
+    cluster.start()?;
+    cluster.ready()?;
+    let absent = cluster.members[2].add_pod("logs")?.addresses[0];
+    cluster.members[2].stop(false)?;
+    cluster.fabric.plugged(&cluster.members[2].node, false)?;
+    let is_rejected = format!("ip route get {absent} 2>&1 | grep 'No route to host'");
+    wait::until(wait::TIMEOUT * 2, "the unreachable route", || {
+        sh(cluster.members[0].node.space(), &is_rejected).map(drop)
+    })
+}
+
 /// A second node with the name of a running one gets no CIDR. A removed node is forgotten at once,
 /// and its CIDRs become free.
 pub fn running_node_keeps_its_name_and_cidrs() -> Result {

@@ -68,6 +68,18 @@ fn addresses_share_the_nexthop_and_the_mtu_of_the_subnets() {
 }
 
 #[test]
+fn only_a_hidden_peer_of_a_private_node_may_be_behind_nat() {
+    for is_hidden in [false, true] {
+        let desired = plan_with(|underlay, _| {
+            let findings = Arc::make_mut(&mut underlay.findings);
+            let hidden = &mut Arc::make_mut(&mut findings.behind_nat).hidden;
+            hidden.extend(is_hidden.then(|| "n2".to_owned()));
+        });
+        assert_eq!(desired.tunnel_peers["n2"].may_be_behind_nat, is_hidden);
+    }
+}
+
+#[test]
 fn pair_that_awaits_its_handshake_only_accepts_the_addresses() {
     let desired = plan_with(|underlay, _| {
         let addresses = AddressPair {
