@@ -295,6 +295,13 @@ fn faults() -> Vec<Fault> {
         fault(
             "ip route delete 10.32.3.0/24",
             2,
+            "route to 10.32.3.2",
+            "which is in the cluster CIDR, is missing",
+            "",
+        ),
+        fault(
+            "ip route flush 10.32.3.0/24",
+            2,
             "route 0.0.0.0/0",
             "is missing, and the guard default_route drops the packet",
             "",
