@@ -300,7 +300,7 @@ fn faults() -> Vec<Fault> {
             "",
         ),
         fault(
-            "ip route flush 10.32.3.0/24",
+            "ip route delete 10.32.3.0/24; ip route delete unreachable 10.32.3.0/24",
             2,
             "route 0.0.0.0/0",
             "is missing, and the guard default_route drops the packet",
