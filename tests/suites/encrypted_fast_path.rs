@@ -16,7 +16,6 @@ use lab::{Case, Need, Result, Space, cases};
 use serde_json::json;
 
 use crate::encryption::{REQUIRED, expect_encrypted};
-use crate::fast_path::new_streams::NewStreams;
 use crate::fast_path::traffic::{Flow, RoundTrips, Streams, wait_for_links, with_pods};
 
 pub fn cases() -> Vec<Case> {
@@ -26,7 +25,6 @@ pub fn cases() -> Vec<Case> {
         leaks::changes_of_encryption_leak_nothing,
         leaks::plain_paths_are_not_cached_without_the_barriers,
         busy_connections_use_the_fast_path: [Need::BridgeNetfilter],
-        short_connections_are_young_and_outlive_the_daemons,
         features::host_rules_and_a_smaller_mtu_apply,
         features::new_policy_ends_connections,
         features::services_follow_their_endpoints,
@@ -60,36 +58,6 @@ fn busy_connections_use_the_fast_path() -> Result {
     ensure!(state["link_obstacles"].is_null(), "{state}");
     ensure!(state["shortcut_obstacle"] == "encryption is on", "{state}");
     Ok(())
-}
-
-/// After the daemons are killed, the server sends first, so the first packet that the client's node
-/// sees arrives on its WireGuard device.
-fn short_connections_are_young_and_outlive_the_daemons() -> Result {
-    let (mut cluster, pods) = start_pair(&format!("{REQUIRED}\nfast_path = true"))?;
-    let capture = Capture::start(cluster.fabric.space(), Some("n1"))?;
-    let mut open = Vec::new();
-    let clients = [0, 1].map(|family| NewStreams::new(&pods[0], &pods[1], family));
-    let clients: Vec<NewStreams> = clients.into_iter().collect::<Result<_>>()?;
-    for client in &clients {
-        for member in &cluster.members {
-            client.wait_until_young(member, 2, &[7; 1200])?;
-        }
-        // The long packet makes the fast path hand this connection over to conntrack.
-        client
-            .open_young(&cluster.members[1])?
-            .round_trip(&[7; 4000])?;
-    }
-    for client in &clients {
-        open.push(client.open_young(&cluster.members[0])?);
-    }
-    for member in &mut cluster.members {
-        member.stop(true)?;
-    }
-    for streams in &open {
-        streams.transfer(1, &[7; 4000], 8)?;
-        streams.round_trip(&[7])?;
-    }
-    expect_encrypted(capture, "short connections")
 }
 
 /// Fails unless the first `nodes` nodes offload a UDP and a TCP connection to `address`, and

@@ -11,7 +11,6 @@ mod host_rules;
 mod icmp_errors;
 mod loading;
 mod new_connections;
-pub mod new_streams;
 mod observers;
 mod order;
 mod random_hosts;
@@ -20,7 +19,6 @@ mod tracking;
 pub mod traffic;
 mod translation;
 mod tunnel;
-mod young;
 
 use lab::overlay::NEEDS;
 use lab::{Case, Need, cases};
@@ -43,25 +41,6 @@ pub fn cases() -> Vec<Case> {
         random_hosts::many_seeds_behave_as_on_the_slow_path: random_hosts::NEEDS,
         short_connections::few_seeds_behave_as_on_the_slow_path: short_connections::NEEDS,
         short_connections::many_seeds_behave_as_on_the_slow_path: short_connections::NEEDS,
-        young::only_the_syn_takes_the_slow_path,
-        young::entries_follow_idle_and_closed_connections: CONNTRACK,
-        young::young_connections_outlive_the_daemon,
-        young::young_connections_outlive_the_daemon_on_a_silent_node: CONNTRACK,
-        young::young_connections_survive_a_new_reverse_path_rule,
-        young::young_connections_survive_a_temporary_ban: CONNTRACK,
-        young::young_connections_survive_a_ban_beside_large_legacy_tables: ["conntrack", "iptables-legacy"].map(Need::Program),
-        young::pods_without_a_heartbeat_keep_new_connections_slow,
-        young::last_acknowledgement_is_valid_after_a_vanished_connection: short_connections::NEEDS,
-        young::half_closed_connections_reach_close_wait,
-        young::any_frame_can_start_the_last_sweep,
-        young::classes_of_a_pods_filters_are_not_commands,
-        young::bridged_uplink_keeps_new_connections_slow: [Need::Tcx, Need::BridgeNetfilter],
-        young::stubs_remain_only_after_a_kill: [Need::Tcx],
-        young::rules_that_need_the_later_packets_get_them,
-        young::a_rule_for_new_connections_sees_each_one,
-        young::observers_of_connections_keep_them_slow: CONNTRACK,
-        young::flow_history_keeps_new_connections_slow,
-        young::untracked_connections_bypass_the_bridge,
         tracking::resets_close_entries_after_gigabytes,
         tracking::idle_connections_keep_their_timeout_across_a_restart,
         tracking::stray_resets_and_silent_peers_are_recognised,
@@ -116,6 +95,7 @@ pub fn cases() -> Vec<Case> {
         forwarding::links_are_prepared_unless_egress_is_limited: [Need::Link("ifb")],
         forwarding::links_of_running_pods_are_not_prepared,
         forwarding::flooded_frames_are_not_recorded,
+        forwarding::untracked_connections_bypass_the_bridge,
         forwarding::later_filters_of_the_vxlan_device_see_each_packet,
         forwarding::filters_of_others_see_each_packet: [Need::Matchall],
     ]

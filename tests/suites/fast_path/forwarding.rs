@@ -241,6 +241,40 @@ pub fn pods_on_one_node_use_the_fast_path() -> Result {
     Ok(())
 }
 
+/// Without br_netfilter, conntrack does not know a bridged connection. The bridge's own counters
+/// miss frames between its ports, so an nftables rule counts them.
+pub fn untracked_connections_bypass_the_bridge() -> Result {
+    let (cluster, pods) = start_cluster()?;
+    let member = &cluster.members[0];
+    let space = member.node.space();
+    let near = member.add_pod("near")?;
+    wait_for_links(member, 2)?;
+    sh(
+        space,
+        "sysctl -qew net.bridge.bridge-nf-call-iptables=0 net.bridge.bridge-nf-call-ip6tables=0
+         nft 'table bridge t { chain c { type filter hook forward priority 0; counter accept; }; }'",
+    )?;
+    let bridged = || -> Result<u64> {
+        let chain = sh(space, "nft list chain bridge t c")?;
+        let mut words = chain.split(' ').skip_while(|word| *word != "packets");
+        Ok(words.nth(1).context("no counter")?.parse()?)
+    };
+    for address in &near.addresses {
+        let server = (*address, 7000).into();
+        let streams = Streams::open(&pods[0].pod, server, &near.pod, server)?;
+        wait::until(TIMEOUT, "few bridged frames", || {
+            let before = bridged()?;
+            (0..ROUND_TRIPS).try_for_each(|_| streams.round_trip(&[7]))?;
+            let frames = bridged()? - before;
+            ensure!(frames < ROUND_TRIPS / 2, "{frames} frames");
+            Ok(())
+        })?;
+    }
+    let table = conntrack(space)?;
+    ensure!(!table.contains("dport=7000"), "{table}");
+    Ok(())
+}
+
 /// Without an FDB entry, as after five idle minutes, the bridge copies a frame to each port. The
 /// first port gets the last copy.
 pub fn flooded_frames_are_not_recorded() -> Result {
