@@ -3,14 +3,12 @@
 
 BPF_SOURCES := overlay-daemon/bpf
 BPF_OUTPUT ?= $(BPF_SOURCES)
-BPF_OBJECTS := fast_path.o fast_path_without_young.o send_frame.o
+BPF_OBJECTS := fast_path.o send_frame.o
 BPF_COMPILE = clang -O2 -target bpf -Wall -I/usr/include/$(shell uname -m)-linux-gnu -c
-COMPILE_FAST_PATH = $(BPF_COMPILE) -g -fno-strict-aliasing -ffile-prefix-map=$(CURDIR)=. $(BPF_SOURCES)/fast_path.c
 
 fast-path: ## The committed objects of the eBPF programs (requires clang and llvm 14, libbpf-dev)
-	$(COMPILE_FAST_PATH) -DFORWARDS_YOUNG=1 -o $(BPF_OUTPUT)/fast_path.o
-	$(COMPILE_FAST_PATH) -DFORWARDS_YOUNG=0 -o $(BPF_OUTPUT)/fast_path_without_young.o
-	llvm-strip -g --remove-section=.BTF.ext $(BPF_OUTPUT)/fast_path.o $(BPF_OUTPUT)/fast_path_without_young.o
+	$(BPF_COMPILE) -g -fno-strict-aliasing -ffile-prefix-map=$(CURDIR)=. $(BPF_SOURCES)/fast_path.c -o $(BPF_OUTPUT)/fast_path.o
+	llvm-strip -g --remove-section=.BTF.ext $(BPF_OUTPUT)/fast_path.o
 	$(BPF_COMPILE) $(BPF_SOURCES)/send_frame.c -o $(BPF_OUTPUT)/send_frame.o
 
 lint-bpf:

@@ -9,10 +9,6 @@
 // including NAT. The next packet takes the slow path again, so that changed routes and rules take
 // effect and the conntrack entry does not expire.
 //
-// Short TCP connections never become busy. So if a client opens many connections to the same server
-// port, we forward each one from its handshake on, using the paths cached from an earlier
-// connection. A connection that is forwarded in this way is called *young* (young.h).
-//
 // The daemon can also enable a shortcut (tunnel.h) through the `permit` variable. Packets of all
 // connections then bypass the VXLAN devices, using outer headers that are cached per peer, also for
 // one second.
@@ -25,24 +21,21 @@
 // A packet matches a cached path if it arrives on the same link as the recorded packet (other pods
 // can forge the addresses), has the same Ethernet header, DSCP, hop limit, mark and priority, and
 // is not longer (it might exceed the path MTU). Fragments, packets with IP options, TCP packets
-// with SYN, FIN, RST or URG (unless the connection is young), and protocols other than TCP and UDP
-// take the slow path.
+// with SYN, FIN, RST or URG, and protocols other than TCP and UDP take the slow path.
 //
-// The programs attached to the links are stubs. They tail-call the real programs through a map,
-// which the kernel empties when the daemon exits. The stubs then hand the young connections over to
-// conntrack (hand_over.h), and all packets take the slow path. On pod links, the stubs are attached
-// as tc filters. tcx is faster, but it requires Linux 6.6, and each attachment blocks changes to
-// all links for an RCU grace period. So we use tcx only on the uplink and the overlay devices.
+// On pod links, the programs are attached as tc filters. tcx is faster, but it requires Linux 6.6,
+// and each attachment blocks changes to all links for an RCU grace period. So we use tcx only on
+// the uplink and the overlay devices. A filter outlives the daemon, so it is only a *stub* that
+// tail-calls the real program through a map. The kernel empties that map when the daemon exits, and
+// all packets then take the slow path.
 //
 // The daemon lacks CAP_PERFMON, so the verifier forbids comparing and subtracting pointers
 // (`allow_ptr_leaks` in kernel/bpf/verifier.c). That rules out direct packet access, so we copy
 // headers with helpers instead. The verifier also follows mispredicted branches, so a pointer may
 // only be used after its first null check. The code assumes a little-endian machine.
 //
-// `make fast-path` compiles this file twice: once with FORWARDS_YOUNG set to 1, and once with it
-// set to 0 for older kernels. It cannot be a load-time variable, because Linux 5.11 rejects a
-// compare-and-swap instruction even in dead code. The objects are committed, so that building
-// Heddle does not require a BPF compiler.
+// `make fast-path` compiles this file. The object is committed, so that building Heddle does not
+// require a BPF compiler.
 #include <linux/bpf.h>
 #include <linux/if_ether.h>
 #include <linux/if_packet.h>
@@ -56,17 +49,11 @@
 
 #include "fast_path/bits.h"
 #include "fast_path/maps.h"
-#include "fast_path/young_maps.h"
 #include "fast_path/packet.h"
 #include "fast_path/queues.h"
 #include "fast_path/rates.h"
 #include "fast_path/tunnel.h"
 #include "fast_path/forward.h"
-#include "fast_path/paths.h"
-#include "fast_path/notices.h"
-#include "fast_path/hand_over.h"
-#include "fast_path/young.h"
-#include "fast_path/templates.h"
 #include "fast_path/learn.h"
 #include "fast_path/replay.h"
 
@@ -134,20 +121,9 @@ struct {
 	__type(value, __u32);
 } programs SEC(".maps");
 
-// The ingress stub. A successful tail call does not return, so the code after the first one runs in
-// only two cases: the packet is internal (a command or a circling packet, see hand_over.h), or the
-// daemon has exited.
-static __always_inline int receive(struct __sk_buff *skb, __u32 position, enum link_kind from)
+// The ingress stub. A successful tail call does not return.
+static __always_inline int receive(struct __sk_buff *skb, __u32 position)
 {
-	if (!FORWARDS_YOUNG || !is_internal(skb)) {
-		bpf_tail_call(skb, &programs, position);
-		if (!FORWARDS_YOUNG || !sweeps.is_in_use)
-			return TC_ACT_UNSPEC;
-	}
-	int verdict = hand_over(skb, from);
-	if (verdict != TC_ACT_UNSPEC)
-		return verdict;
-	change_bits(skb, OWN_BITS, 0);
 	bpf_tail_call(skb, &programs, position);
 	return TC_ACT_UNSPEC;
 }
@@ -163,11 +139,11 @@ static __always_inline int send(struct __sk_buff *skb, __u32 position)
 #define ATTACHED(name, stub) \
 	SEC("classifier") int name(struct __sk_buff *skb) { return stub; }
 
-ATTACHED(heddle_from_pod, receive(skb, 0, POD_LINK))
+ATTACHED(heddle_from_pod, receive(skb, 0))
 ATTACHED(heddle_to_pod, send(skb, 1))
-ATTACHED(heddle_from_peer, receive(skb, 2, PLAIN_LINK))
+ATTACHED(heddle_from_peer, receive(skb, 2))
 ATTACHED(heddle_to_peer, send(skb, 3))
-ATTACHED(heddle_from_wg, receive(skb, 4, WIREGUARD_LINK))
+ATTACHED(heddle_from_wg, receive(skb, 4))
 ATTACHED(heddle_to_wg, send(skb, 5))
 
 char _license[] SEC("license") = "Apache-2.0";

@@ -14,11 +14,6 @@
 //!    these packets. A connection that is idle, is closing or has an obstacle returns to the slow
 //!    path.
 //!
-//! Short connections never become busy. So if a client opens many TCP connections to the same
-//! server port (together called a *pair*), the programs forward each one from its SYN-ACK on, while
-//! it is *young*. A connection that lasts more than a quarter of a second is handed over to
-//! conntrack, and continues with step 1.
-//!
 //! Independently, a busy node can enable the *shortcut*: the programs then add and remove the VXLAN
 //! headers for all connections, so that packets skip the VXLAN devices.
 //!
@@ -34,10 +29,9 @@
 //! # Layout
 //!
 //! - `programs`: loads the programs; `links`: the thread that attaches them
-//! - `stubs`: detaches the *stubs*, small entry programs that stay attached if the daemon is killed
+//! - `leftovers`: removes what a killed daemon of release 0.7.0 has left
 //! - `maps`, `shortcut_maps`, `layout`: the data that the daemon shares with the programs
-//! - `young`: the *templates*, which are the cached paths for young connections
-//! - `shared`: lets other features clear the flow table's paths and the templates
+//! - `shared`: lets other features clear the flow table's paths
 //! - `connections`: the thread for steps 2, 3 and 5; `kernel`: its access to the real kernel
 //! - `obstacles`, `shortcut`: what prevents an offload, and what prevents the shortcut
 //! - `queues`, `padding`, `dns_clients`: inputs to those checks; `throttle`: limits their CPU time
@@ -50,6 +44,7 @@ mod correction;
 mod dns_clients;
 mod kernel;
 mod layout;
+mod leftovers;
 mod links;
 mod maps;
 mod obstacles;
@@ -59,9 +54,7 @@ mod queues;
 mod shared;
 mod shortcut;
 mod shortcut_maps;
-mod stubs;
 mod throttle;
-mod young;
 
 use base::spawn_thread;
 use node_api::Problem;
@@ -80,7 +73,6 @@ use self::obstacles::ObstacleFinder;
 use self::programs::{Maps, Programs};
 pub use self::shared::SharedFlowTable;
 use self::shortcut_maps::{PeerCache, ShortcutMap};
-use self::young::{Slots, Templates};
 use crate::core::produces;
 use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
 use crate::overlay::{OverlayReport, RouteCache};
@@ -95,9 +87,10 @@ impl Feature for FastPathFeature {
     fn start(&self, context: &mut Context) -> Result<(), Error> {
         let config = context.config.clone();
         let state = context.state.clone();
-        context.at_exit(stop(config.clone(), state.shared()));
+        if let Err(problem) = leftovers::remove(&config) {
+            warn!(%problem, "cannot remove the previous daemon's programs");
+        }
         if config.fast_path == FastPath::Off {
-            detach_stubs(&config);
             state.output().send_replace(Availability::Off);
             return Ok(());
         }
@@ -132,7 +125,7 @@ impl Feature for FastPathFeature {
     }
 
     fn cleanup(&self, config: &Config, cleanup: &mut Cleanup) {
-        cleanup.record("the fast path's programs", stubs::detach(config, None));
+        cleanup.record("the fast path's programs", leftovers::remove(config));
     }
 }
 
@@ -179,24 +172,6 @@ fn start(config: &Config, state: &State) -> Result<Availability, Problem> {
     }
 }
 
-/// Hands the young connections over to conntrack, and detaches the tcx stubs, which would otherwise
-/// outlive the daemon. The stubs on pod links stay attached.
-async fn stop(config: Config, flow_table: SharedFlowTable) {
-    let stopped = spawn_blocking(move || {
-        flow_table.change_templates(Templates::close);
-        detach_stubs(&config);
-    });
-    if let Err(panic) = stopped.await {
-        warn!(%panic, "cannot stop the fast path");
-    }
-}
-
-fn detach_stubs(config: &Config) {
-    if let Err(problem) = stubs::detach(config, None) {
-        warn!(%problem, "cannot remove the fast path's programs");
-    }
-}
-
 /// Starts the thread that attaches the programs to links, and the one that offloads connections.
 fn start_threads(
     config: &Config,
@@ -220,11 +195,10 @@ fn start_threads(
     )
     .map_err(start_problem)?;
 
-    let slots = Slots::new(maps.slots).map_err(start_problem)?;
     let own_tables = state.tables().map(|table| table.name).collect();
     let obstacles = ObstacleFinder::new(config, state.encryption(), own_tables, state.shared())
         .map_err(start_problem)?;
-    let kernel = FastPathKernel::new(config, obstacles, maps.reports, shortcut, slots, flow_table)
+    let kernel = FastPathKernel::new(config, obstacles, maps.reports, shortcut, flow_table)
         .map_err(start_problem)?;
     let connections = Connections::new(kernel, config.cluster_cidrs.clone(), publisher);
 

@@ -195,7 +195,7 @@ fn prepare_loop(
     let table = state
         .shared::<Monitor>()
         .manage(SERVICES_TABLE, move || notifier.notify_one())?;
-    let kernel = NetlinkKernel::new(config, state.shared())?;
+    let kernel = NetlinkKernel::new(config)?;
     let service_loop = ServiceLoop::new(config, state, conflicts, table, drift, kernel);
     Ok(async move {
         match inputs.await {

@@ -253,12 +253,6 @@ impl Handle {
         neighbour::dump(&mut self.0, dev, ManagedNeighbour::of)
     }
 
-    /// Whether a neighbour has a managed entry.
-    pub fn is_managed_neighbour(&mut self, dev: u32, ip: IpAddr) -> Result<bool> {
-        let entry = neighbour::get(&mut self.0, dev, ip)?;
-        Ok(entry.as_ref().and_then(ManagedNeighbour::of).is_some())
-    }
-
     /// The MAC of a neighbour in any state; `None` if it is unknown. Equivalent to
     /// `ip neighbour get IP dev NAME`.
     ///

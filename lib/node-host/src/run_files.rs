@@ -16,7 +16,7 @@ pub const CNI_STATUS: &str = "cni-status";
 pub const DNS_KEEPER: &str = "dns-keeper.sock";
 /// The pods whose NetworkPolicies are in force.
 pub const ADMITTED_PODS: &str = "pods.json";
-/// Lists the fast path's stubs: the eBPF programs that stay attached if the daemon is killed.
+/// Lists the eBPF programs that stay attached if a daemon of release 0.7.0 is killed.
 pub const STUBS: &str = "fast-path.json";
 
 /// Whether Heddle writes a file of this name. Some state files have a copy in `run_dir` too.

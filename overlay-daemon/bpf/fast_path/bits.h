@@ -13,6 +13,4 @@
 // Set on a packet that we pass through the VXLAN device as a trial, in either direction. We cache
 // the outcome, so that later packets to or from the same peer can take the shortcut.
 #define IS_ON_TRIAL 0x10
-// Both bits together tag an internal packet: a command or a circling packet (hand_over.h).
-#define IS_INTERNAL (IS_DONE | IS_ON_TRIAL)
 #define OWN_BITS (TICKET | IS_DONE | IS_ON_TRIAL)

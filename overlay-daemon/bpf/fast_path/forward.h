@@ -19,12 +19,11 @@ static __always_inline __u64 ethernet_word(struct packet *packet, int position)
 	return ((__u64 *)&packet->frame)[position];
 }
 
-// Saves the packet's flow and arrival details in `scratch->last`. Also clears the saved ticket, so
-// that `learn` cannot match these details to any packet until `watch` issues a new ticket.
-static __always_inline void note_arrival(struct __sk_buff *skb, struct scratch *scratch, enum link_kind from)
+// Tags the packet with a ticket, which makes it a *watched* packet, and saves its flow and arrival
+// details in `scratch->last`. `learn` skips all other packets.
+static __always_inline void watch(struct __sk_buff *skb, struct scratch *scratch, int is_busy, enum link_kind from)
 {
 	struct last_packet *last = &scratch->last;
-	last->ticket = 0;
 	last->flow = scratch->packet.flow;
 	last->arrival.link = skb->ifindex;
 	last->arrival.mark = skb->mark;
@@ -34,17 +33,9 @@ static __always_inline void note_arrival(struct __sk_buff *skb, struct scratch *
 	last->arrival.is_from_pod = from == POD_LINK;
 	last->arrival.ethernet[0] = ethernet_word(&scratch->packet, 0);
 	last->arrival.ethernet[1] = ethernet_word(&scratch->packet, 1);
-	last->sequence = scratch->packet.sequence;
-	last->generation = youth.generation;
 	last->is_unencrypted = from == PLAIN_LINK;
-}
-
-// Tags the packet with a ticket, which makes it a *watched* packet. `learn` skips all others.
-static __always_inline void watch(struct __sk_buff *skb, struct scratch *scratch, enum purpose purpose, enum link_kind from)
-{
-	note_arrival(skb, scratch, from);
-	scratch->last.purpose = purpose;
-	scratch->last.ticket = issue_ticket(skb, scratch);
+	last->is_busy = is_busy;
+	last->ticket = issue_ticket(skb, scratch);
 }
 
 // Whether the IPv4 header checksum is wrong. The bridge or the IP stack would drop such a packet.

@@ -204,7 +204,7 @@ struct {
 	__type(value, struct rate);
 } rates SEC(".maps");
 
-enum reason { IS_BUSY, HAS_CHANGED, PAIR_IS_BUSY, NODE_IS_BUSY };
+enum reason { IS_BUSY, HAS_CHANGED, NODE_IS_BUSY };
 
 struct report {
 	// The flow as it arrives, before NAT.
@@ -251,57 +251,11 @@ struct last_packet {
 	struct flow flow;
 	struct arrival arrival;
 	__u32 ticket;
-	__u32 sequence;
-	// The value of `youth.generation` before the packet went through the host's rules.
-	__u32 generation;
-	// An `enum purpose`.
-	__u16 purpose;
+	// Whether `learn` has to report the flow.
+	__u16 is_busy;
 	// Whether the packet arrived on a plain link.
 	__u16 is_unencrypted;
 };
-
-// What `learn` has to do with a packet.
-enum purpose {
-	// Update the flow's entry in the flow table, if it has one.
-	OBSERVE,
-	// Like OBSERVE, but also report the flow as busy.
-	REPORT,
-	// The packet is a SYN, which may open a young connection.
-	OPEN_YOUNG,
-	// Record the path in the template for the client's or the server's packets.
-	TEACH_CLIENT,
-	TEACH_SERVER,
-};
-
-// The key of a template (templates.h). A *pair* is the set of all TCP connections from one client
-// address to one server address and port that share the same NAT and links. This structure
-// describes one direction of a pair. The client's port is 0 in both flows.
-struct pair {
-	struct flow arriving, leaving;
-	__u32 from, to;
-};
-
-// A TCP header with one option.
-struct segment {
-	union transport transport;
-	__u32 check;
-	__be32 option;
-};
-
-// The IP and TCP headers of a notice (notices.h).
-union notice {
-	struct {
-		struct iphdr ip;
-		struct segment segment;
-		// Optional padding after the TCP option. It makes an IPv4 notice as long as an IPv6
-		// notice.
-		__u32 padding[5];
-	} v4;
-	struct {
-		struct ipv6hdr ip;
-		struct segment segment;
-	} v6;
-} __attribute__((aligned(8)));
 
 // Tracks the packets waiting in one of this CPU's queues (see queues.h).
 struct queue {
@@ -317,18 +271,11 @@ struct scratch {
 	struct peer peer;
 	struct report report;
 	struct flow key;
-	struct pair pair;
-	union notice notice;
 	__u64 mac;
 	__u64 now;
 	// The hash of `packet.flow`.
 	__u32 hash;
 	__u32 position;
-	// The slot position that the current sweep has reached.
-	__u32 cursor;
-	// A copy of `slot->opposite`, with which `forward_young` detects that another CPU has
-	// reused the slot.
-	__u32 opposite;
 	// For a decapsulated packet: the index of its VXLAN device, and whether the program on that
 	// device must inspect the packet.
 	__u32 device_index;
@@ -377,10 +324,6 @@ OFFSET(report, is_from_pod, 48);
 OFFSET(report, is_to_pod, 50);
 OFFSET(report, reason, 52);
 OFFSET(report, is_bridged, 54);
-SIZE(pair, 88);
-OFFSET(pair, leaving, 40);
-OFFSET(pair, from, 80);
-OFFSET(pair, to, 84);
 SIZE(way, 160);
 OFFSET(way, first_learned, 16);
 OFFSET(way, fast_packets, 24);

@@ -58,16 +58,7 @@ static __always_inline int replay_tunnelled(struct __sk_buff *skb, struct scratc
 	if (scratch->device.flows & flow_bit(scratch) || !decapsulate(skb, scratch))
 		goto device;
 	scratch->device_index = peer->device;
-	scratch->is_known = is_opening(packet);
-	if (may_be_young(packet)) {
-		struct slot *slot = slot_at(scratch, scratch->hash);
-		if (slot && is_same_flow(&slot->arriving, &packet->flow)) {
-			struct slot *opposite = slot_at(scratch, slot->opposite);
-			if (opposite && !is_in_backlog(scratch) && admit(skb, scratch, slot, opposite, scratch->device_index))
-				return forward_young(skb, scratch, slot, opposite, PLAIN_LINK);
-			scratch->is_known = 1;
-		}
-	}
+	scratch->is_known = 0;
 	OPAQUE(scratch);
 	OPAQUE(skb);
 	packet = &scratch->packet;
@@ -79,9 +70,8 @@ static __always_inline int replay_tunnelled(struct __sk_buff *skb, struct scratc
 	}
 	if (bpf_skb_store_bytes(skb, 0, packet->frame.ethernet, ETH_HLEN, 0))
 		return TC_ACT_SHOT;
-	// The program on the VXLAN device only needs to see three kinds of packets: SYNs, packets
-	// of flows in our tables, and packets of busy flows (in order to report them). Tag all
-	// other packets as done.
+	// The program on the VXLAN device only needs to see the packets of flows in the flow table,
+	// and those of busy flows, in order to report them. Tag all other packets as done.
 	if (!scratch->is_known && !count(scratch, 0))
 		change_bits(skb, 0, IS_DONE);
 	enter(skb, scratch, &scratch->backlog, flow_bit(scratch));
@@ -140,17 +130,6 @@ static __always_inline int replay(struct __sk_buff *skb, enum link_kind from)
 			accept_peer(skb, scratch);
 	}
 	scratch->hash = hash_of(&packet->flow);
-	if (FORWARDS_YOUNG)
-		start_due_sweep(skb, scratch, SWEEP_PATIENCE);
-	if (is_from_pod && is_ordinary(packet) && is_opening(packet) && youth.has_untracked) {
-		note_arrival(skb, scratch, from);
-		open_untracked(skb, scratch);
-	}
-	if (may_be_young(packet)) {
-		int verdict = replay_young(skb, scratch, from);
-		if (verdict != NOT_YOUNG)
-			return verdict;
-	}
 	OPAQUE(scratch);
 	OPAQUE(skb);
 	packet = &scratch->packet;
@@ -160,12 +139,10 @@ static __always_inline int replay(struct __sk_buff *skb, enum link_kind from)
 			return forward(skb, scratch, way, is_from_pod);
 		hold_back(skb, way);
 		if (is_ordinary(packet))
-			watch(skb, scratch, !way->is_permitted && count(scratch, 1) ? REPORT : OBSERVE, from);
+			watch(skb, scratch, !way->is_permitted && count(scratch, 1), from);
 		return TC_ACT_UNSPEC;
 	}
-	if (is_ordinary(packet) && is_opening(packet))
-		watch(skb, scratch, OPEN_YOUNG, from);
-	else if (is_ordinary(packet) && count(scratch, 1))
-		watch(skb, scratch, REPORT, from);
+	if (is_ordinary(packet) && count(scratch, 1))
+		watch(skb, scratch, 1, from);
 	return TC_ACT_UNSPEC;
 }

@@ -8,8 +8,8 @@
 //! ```
 //!
 //! The thread works in rounds: it reads the eBPF programs' reports, offloads busy connections,
-//! examines busy pairs, runs the checks that are due, and publishes the counters. All access to the
-//! kernel and the clock goes through [`ConnectionKernel`].
+//! runs the checks that are due, and publishes the counters. All access to the kernel and the clock
+//! goes through [`ConnectionKernel`].
 //!
 //! A fast connection is checked every second. A TCP connection stays in the flow table until its
 //! conntrack entry is closed. That is because an entry that has missed packets needs a correction
@@ -84,11 +84,6 @@ pub trait ConnectionKernel: Conntrack {
     /// cannot be refreshed yet.
     fn refresh_rules(&mut self) -> bool;
 
-    /// Returns the young connections that were *rescued* since the last call. If a new rule drops
-    /// the packets with which the programs update conntrack, [`Self::refresh_rules`] rescues the
-    /// affected connections by updating their entries through netlink.
-    fn take_rescued(&mut self) -> Vec<Connection>;
-
     /// Whether this connection's packets bypass conntrack when they are bridged.
     fn is_untracked(&self, connection: &Connection) -> bool;
 
@@ -102,18 +97,6 @@ pub trait ConnectionKernel: Conntrack {
         ends: [Ends; 2],
         earlier: Option<OffloadVerdict>,
     ) -> Result<OffloadVerdict, Obstacle>;
-
-    /// Examines the pair to which a connection belongs, and writes the pair's templates. Returns
-    /// the obstacle, if any.
-    fn examine_pair(
-        &mut self,
-        connection: &Connection,
-        entry: Option<&Tracked>,
-        ends: Ends,
-    ) -> Result<Option<Obstacle>, MapError>;
-
-    /// Removes the expired templates, and returns the time of the next expiry.
-    fn remove_expired_pairs(&mut self) -> Option<Instant>;
 
     /// Looks for something that rules out the shortcut. Returns `None` if it is too early to look
     /// again.
@@ -142,7 +125,6 @@ pub struct Connections<K> {
     /// The obstacles shown in the status, latest first.
     recent_obstacles: Vec<RecentObstacle>,
     budget: Budget,
-    next_pair_removal: Option<Instant>,
     /// The number of followed connections in [`Mode::Fast`].
     fast_connections: usize,
     /// The number of packets that the programs have forwarded, as of the latest checks.
@@ -177,8 +159,6 @@ struct Budget {
 struct Demands {
     /// One sample packet for each flow that was reported as busy.
     candidates: Vec<Sample>,
-    /// One sample SYN for each pair that was reported as busy.
-    pairs: Vec<Sample>,
     is_node_busy: bool,
 }
 
@@ -196,7 +176,6 @@ impl<K: ConnectionKernel> Connections<K> {
             checks: BTreeSet::new(),
             recent_obstacles: Vec::new(),
             budget,
-            next_pair_removal: None,
             fast_connections: 0,
             fast_packets: 0,
             publisher,
@@ -231,11 +210,6 @@ impl<K: ConnectionKernel> Connections<K> {
         self.kernel.wait_for_report(deadline);
         let demands = self.read_reports();
         let has_current_rules = self.kernel.refresh_rules();
-        for connection in self.kernel.take_rescued() {
-            if let Err(error) = self.follow(&connection) {
-                debug!(%error, packets = ?connection.original, "cannot follow a rescued connection");
-            }
-        }
         // Don't offload or enable the shortcut based on outdated rules. The programs repeat their
         // reports after a second.
         if has_current_rules {
@@ -248,13 +222,7 @@ impl<K: ConnectionKernel> Connections<K> {
                     debug!(%error, packets = ?sample.flow.packets(), "cannot admit a connection to the fast path");
                 }
             }
-            for sample in &demands.pairs {
-                if let Err(error) = self.examine_pair(sample) {
-                    debug!(%error, packets = ?sample.flow.packets(), "cannot admit new connections to the fast path");
-                }
-            }
         }
-        self.next_pair_removal = self.kernel.remove_expired_pairs();
         let now = self.kernel.now();
         self.run_due_checks(now);
         self.recent_obstacles
@@ -263,18 +231,15 @@ impl<K: ConnectionKernel> Connections<K> {
         self.kernel.sleep(ROUND_PAUSE);
     }
 
-    /// When the next round is due: the earliest time at which a connection needs a check, a pair
-    /// expires, or an obstacle must be removed from the status.
+    /// When the next round is due: the earliest time at which a connection needs a check, or an
+    /// obstacle must be removed from the status.
     fn next_deadline(&self) -> Option<Instant> {
         let next_check = self.checks.first().map(|(time, _)| *time);
         let expiries = self
             .recent_obstacles
             .iter()
             .map(|recent| recent.shown_until);
-        expiries
-            .chain(next_check)
-            .chain(self.next_pair_removal)
-            .min()
+        expiries.chain(next_check).min()
     }
 
     /// Reads the programs' reports. Schedules an early check for each changed connection, and
@@ -293,15 +258,10 @@ impl<K: ConnectionKernel> Connections<K> {
                 break;
             };
             match report {
-                ProgramReport::Busy(_) | ProgramReport::PairIsBusy(_)
-                    if self.budget.candidates == 0 => {}
+                ProgramReport::Busy(_) if self.budget.candidates == 0 => {}
                 ProgramReport::Busy(sample) => {
                     self.budget.candidates -= 1;
                     demands.candidates.push(sample);
-                }
-                ProgramReport::PairIsBusy(sample) => {
-                    self.budget.candidates -= 1;
-                    demands.pairs.push(sample);
                 }
                 ProgramReport::NodeIsBusy => demands.is_node_busy = true,
                 ProgramReport::Changed(flow) => self.check_soon(&self.key_of(&flow)),
@@ -352,25 +312,6 @@ impl<K: ConnectionKernel> Connections<K> {
         let is_bridged = sample.is_bridged && !original.destination.is_multicast();
         let is_untracked = is_bridged && self.kernel.is_untracked(&connection);
         Ok(is_untracked.then_some((connection, None)))
-    }
-
-    /// Examines the pair to which this SYN belongs, to decide whether the programs may forward the
-    /// pair's connections while they are young.
-    fn examine_pair(&mut self, syn: &Sample) -> Result<(), Error> {
-        let Some((connection, entry)) = self.identify(syn)? else {
-            return Ok(());
-        };
-        // Ignore a conntrack entry that belongs to an earlier connection in the opposite direction.
-        if connection.original != syn.flow.packets() {
-            return Ok(());
-        }
-        let obstacle = self
-            .kernel
-            .examine_pair(&connection, entry.as_ref(), syn.ends)?;
-        if let Some(obstacle) = obstacle {
-            self.note_obstacle(Obstacle::OfPair(obstacle.into()));
-        }
-        Ok(())
     }
 
     /// Moves a busy flow's connection to the fast path, if it is established and has no obstacle.

@@ -1,6 +1,5 @@
-//! The sizes and offsets, in bytes, of the structures in `bpf/fast_path/maps.h` and
-//! `young_maps.h`. The headers assert all of them, except the offsets of first fields and of a
-//! flow's second port, which need no assertion.
+//! The sizes and offsets, in bytes, of the structures in `bpf/fast_path/maps.h`. That header
+//! asserts all of them, except the offsets of first fields and of a flow's second port.
 
 /// The handle that identifies our `tc` filters: "hedl" in ASCII. The filters have no name, because
 /// aya needs CAP_PERFMON to detect whether the kernel supports names.
@@ -38,37 +37,6 @@ pub mod report {
     pub const IS_BRIDGED: usize = 54;
 }
 
-/// `struct pair`: the key of a template.
-pub mod pair {
-    pub const SIZE: usize = 88;
-    pub const LEAVING: usize = 40;
-    pub const FROM: usize = 80;
-    pub const TO: usize = 84;
-}
-
-/// `struct template`: the cached path for one direction of a pair.
-pub mod template {
-    pub const SIZE: usize = 176;
-    pub const IS_UNTRACKED: usize = 12;
-    pub const ENTERS_POD: usize = 14;
-    pub const WAY: usize = 16;
-}
-
-/// `struct slot`: one direction of a young connection.
-pub mod slot {
-    pub const SIZE: usize = 248;
-    pub const STATE: usize = 160;
-    pub const ARRIVING: usize = 168;
-    pub const KEPT_UNTIL: usize = 240;
-}
-
-/// `struct youth`: the variables that apply to all young connections.
-pub mod youth {
-    pub const SIZE: usize = 12;
-    pub const BRIDGE: usize = 4;
-    pub const HAS_UNTRACKED: usize = 8;
-}
-
 /// `struct way`: an entry of the flow table.
 pub mod way {
     pub const SIZE: usize = 160;
@@ -97,10 +65,7 @@ mod tests {
 
     #[test]
     fn layout_constants_match_the_assertions_in_the_c_header() {
-        let header = concat!(
-            include_str!("../../bpf/fast_path/maps.h"),
-            include_str!("../../bpf/fast_path/young_maps.h")
-        );
+        let header = include_str!("../../bpf/fast_path/maps.h");
         for (assertion, bytes) in [
             ("SIZE(peer", PEER_SIZE),
             ("SIZE(permit", permit::SIZE),
@@ -117,21 +82,6 @@ mod tests {
             ("OFFSET(report, is_to_pod", report::IS_TO_POD),
             ("OFFSET(report, reason", report::REASON),
             ("OFFSET(report, is_bridged", report::IS_BRIDGED),
-            ("SIZE(pair", pair::SIZE),
-            ("OFFSET(pair, leaving", pair::LEAVING),
-            ("OFFSET(pair, from", pair::FROM),
-            ("OFFSET(pair, to", pair::TO),
-            ("SIZE(template", template::SIZE),
-            ("OFFSET(template, is_untracked", template::IS_UNTRACKED),
-            ("OFFSET(template, enters_pod", template::ENTERS_POD),
-            ("OFFSET(template, way", template::WAY),
-            ("SIZE(slot", slot::SIZE),
-            ("OFFSET(slot, state", slot::STATE),
-            ("OFFSET(slot, arriving", slot::ARRIVING),
-            ("OFFSET(slot, kept_until", slot::KEPT_UNTIL),
-            ("SIZE(youth", youth::SIZE),
-            ("OFFSET(youth, bridge", youth::BRIDGE),
-            ("OFFSET(youth, has_untracked", youth::HAS_UNTRACKED),
             ("SIZE(way", way::SIZE),
             ("OFFSET(way, first_learned", way::FIRST_LEARNED),
             ("OFFSET(way, fast_packets", way::FAST_PACKETS),

@@ -83,10 +83,6 @@ impl Flow {
         ]
     }
 
-    pub fn bytes(&self) -> &[u8; flow::SIZE] {
-        &self.0
-    }
-
     pub fn opposite(&self) -> Self {
         Self::new(self.protocol(), &self.packets().reversed())
     }
@@ -131,8 +127,6 @@ pub struct Sample {
 pub enum ProgramReport {
     /// Many of the flow's packets are taking the slow path.
     Busy(Sample),
-    /// A client is opening many connections to the same server port. The sample is one of the SYNs.
-    PairIsBusy(Sample),
     /// A dormant connection has stalled or is closing, or a connection was reset.
     Changed(Flow),
     /// Many packets have passed within a second, across all flows.
@@ -144,7 +138,6 @@ impl ProgramReport {
         // The values of `enum reason`, except for `NODE_IS_BUSY`, which the wildcard arm matches.
         const IS_BUSY: u16 = 0;
         const HAS_CHANGED: u16 = 1;
-        const PAIR_IS_BUSY: u16 = 2;
         let flow = Flow::at(bytes, report::FLOW);
         let end = |index_offset: usize, is_pod_offset: usize| End {
             index: u32::from_ne_bytes(field(bytes, index_offset)),
@@ -159,7 +152,6 @@ impl ProgramReport {
         };
         match u16::from_ne_bytes(field(bytes, report::REASON)) {
             IS_BUSY => Self::Busy(sample),
-            PAIR_IS_BUSY => Self::PairIsBusy(sample),
             HAS_CHANGED => Self::Changed(flow),
             _ => Self::NodeIsBusy,
         }
@@ -222,22 +214,18 @@ pub struct Observation {
 
 /// `struct way`: the mode, the counters and the cached path of one direction of a connection.
 #[derive(Clone, Copy, Debug)]
-pub struct FlowEntry([u8; way::SIZE]);
+struct FlowEntry([u8; way::SIZE]);
 
 impl FlowEntry {
     /// Creates the entry for `arriving`, without a cached path. `replies` is the flow that the
     /// replies arrive with, so its opposite is the flow that our packets leave with after NAT.
-    pub fn new(arriving: &Flow, replies: &Flow, encrypted_cidrs: &[IpNetwork]) -> Self {
+    fn new(arriving: &Flow, replies: &Flow, encrypted_cidrs: &[IpNetwork]) -> Self {
         let mut bytes = [0; way::SIZE];
         bytes[way::LEAVING..][..flow::SIZE].copy_from_slice(&replies.opposite().0);
         let source = arriving.packets().source;
         let needs_encryption = encrypted_cidrs.iter().any(|cidr| cidr.contains(source));
         bytes[way::NEEDS_ENCRYPTION] = needs_encryption.into();
         Self(bytes)
-    }
-
-    pub fn bytes(&self) -> &[u8; way::SIZE] {
-        &self.0
     }
 
     /// The flow after NAT.
@@ -278,7 +266,7 @@ impl FlowEntry {
 
     /// Returns this entry in the given mode, with its path expired and its stray reset flag
     /// cleared. `direction` is 0 for the original direction and 1 for the replies.
-    pub fn in_mode(self, mode: Mode, direction: usize) -> Self {
+    fn in_mode(self, mode: Mode, direction: usize) -> Self {
         let mut bytes = self.expired().0;
         bytes[way::IS_PERMITTED] = mode.is_fast().into();
         if let Mode::Fast(directions) = mode {

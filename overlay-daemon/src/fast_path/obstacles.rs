@@ -4,8 +4,6 @@
 //! is reread when its generation changes; everything else has no change notifications and is
 //! polled. The examinations work on that copy.
 
-mod pairs;
-
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::IpAddr;
@@ -24,7 +22,6 @@ use node_api::names::DEVICES;
 use node_api::tunnels::EncryptionMode;
 use node_host::forwarding::bridge_netfilter;
 
-pub use self::pairs::PairVerdict;
 use super::dns_clients::DnsClients;
 use super::maps::{End, Ends, Forwarding, Transmission};
 use super::padding;
@@ -72,26 +69,6 @@ pub enum Obstacle {
     Guard(u16),
     #[error("the timeout policy {0:?} of nftables may apply to their conntrack entries")]
     TimeoutPolicy(String),
-    #[error("\"flow_history\" records each server's answer")]
-    FlowHistory,
-    #[error("another program collects the events of connection tracking")]
-    EventListener,
-    #[error("the connection tracking table is nearly full")]
-    FullTable,
-    #[error("{0} has another program's ingress filters")]
-    Filter(String),
-    #[error("connection tracking may see packets on {0} before the fast path does")]
-    EarlyTracking(String),
-    #[error("net.netfilter.nf_conntrack_tcp_timeout_syn_sent is less than {0} seconds")]
-    ShortTimeout(u64),
-    #[error("the pod {0} has a static neighbour entry, or does not answer the host's ARP or NDP")]
-    NoHeartbeat(IpAddr),
-    #[error("the sysctl {0} is set")]
-    Sysctl(String),
-    /// An obstacle that applies only while a pair's connections are young. Each connection can
-    /// still be offloaded once it is busy.
-    #[error("for new connections, {0}")]
-    OfPair(Box<Self>),
     #[error("{0}")]
     Unreadable(String),
 }
@@ -111,7 +88,6 @@ pub struct ObstacleFinder {
     qdiscs: Qdiscs,
     vxlan_port: u16,
     has_encryption: bool,
-    has_flow_history: bool,
     /// Whether ebtables-legacy rules and XDP programs count as obstacles. We cannot inspect what
     /// they do.
     avoids_opaque_filters: bool,
@@ -170,7 +146,6 @@ impl ObstacleFinder {
             qdiscs: Qdiscs::default(),
             vxlan_port: config.vxlan_port,
             has_encryption: mode.has_tunnels(),
-            has_flow_history: config.flow_history,
             avoids_opaque_filters: config.fast_path == FastPath::Auto,
             pods_without_xdp: BTreeSet::new(),
             guarded_ports: mode
@@ -218,25 +193,6 @@ impl ObstacleFinder {
         self.revision += 1;
         self.nftables_throttle.finish(start);
         true
-    }
-
-    /// Rereads only the `raw` tables of iptables-legacy. If the other tables are large,
-    /// [`Self::refresh`] polls rarely, and would find a new `raw` rule too late to rescue the young
-    /// connections.
-    pub fn refresh_raw_tables(&mut self) {
-        match self.rules.read_resized_legacy_raw() {
-            Ok(has_changed) => self.revision += u64::from(has_changed),
-            Err(error) => self.from_poll = Some(error.into()),
-        }
-    }
-
-    /// A number that changes whenever the rules do.
-    pub fn revision(&self) -> u64 {
-        self.revision
-    }
-
-    pub fn bridge(&self) -> &Interface {
-        &self.bridge
     }
 
     /// Whether frames between two pods bypass the IP hooks, and with them conntrack. `address`
@@ -329,17 +285,6 @@ impl ObstacleFinder {
         ends: [Ends; 2],
         earlier: Option<OffloadVerdict>,
     ) -> Result<OffloadVerdict, Obstacle> {
-        self.examine(connection, entry, ends, earlier, Scope::Connection)
-    }
-
-    fn examine(
-        &mut self,
-        connection: &Connection,
-        entry: Option<&Tracked>,
-        ends: [Ends; 2],
-        earlier: Option<OffloadVerdict>,
-        scope: Scope,
-    ) -> Result<OffloadVerdict, Obstacle> {
         if let Some(obstacle) = self.node_obstacle() {
             return Err(obstacle.clone());
         }
@@ -374,7 +319,7 @@ impl ObstacleFinder {
                 Some(_) if connection.reply == connection.original.reversed() => Role::Forwarded,
                 Some(_) => Role::Translated,
             };
-            self.check_rules(connection, &links, role, scope)?;
+            self.check_rules(connection, &links, role)?;
         }
         Ok(verdict)
     }
@@ -448,7 +393,6 @@ impl ObstacleFinder {
         connection: &Connection,
         links: &[Interfaces; 2],
         role: Role,
-        scope: Scope,
     ) -> Result<(), Obstacle> {
         let Connection {
             protocol,
@@ -467,7 +411,7 @@ impl ObstacleFinder {
                     packets,
                     is_reply: arriving != original,
                     role,
-                    scope,
+                    scope: Scope::Connection,
                     from,
                     to,
                     bridge: &self.bridge,

@@ -1,7 +1,5 @@
 //! The eBPF programs: loaded once, and attached to links by tcx or as `tc` filters.
 
-use std::os::fd::AsFd;
-
 use aya::maps::{Map, MapData, ProgramArray, RingBuf};
 use aya::programs::tc::{
     NlOptions, SchedClassifier, SchedClassifierLink, SchedClassifierLinkId, TcAttach, TcAttachType,
@@ -13,26 +11,18 @@ use nix::errno::Errno;
 use node_api::config::{Config, Encryption};
 use node_api::tunnels::EncryptionMode;
 use node_api::{Problem, error_chain};
-use tracing::{debug, warn};
+use tracing::debug;
 
 use super::layout::FILTER_HANDLE;
 use super::maps::{FlowTable, NO_FLAGS};
-use super::shared::{SharedFlowTable, Tables};
-use super::stubs;
-use super::young::{Sweeper, Templates};
-use crate::system::ebpf::{self, classifier, kernel_is_at_least};
-use crate::system::tcx;
+use super::shared::SharedFlowTable;
+use crate::system::ebpf::{self, classifier};
 
-/// The object files, which `make fast-path` compiles from `bpf/fast_path.c`.
+/// The object file, which `make fast-path` compiles from `bpf/fast_path.c`.
 static OBJECT: &[u8] = include_bytes_aligned!("../../bpf/fast_path.o");
-static OBJECT_WITHOUT_YOUNG: &[u8] = include_bytes_aligned!("../../bpf/fast_path_without_young.o");
 
 /// The map with an entry for each offloaded flow.
 const FLOW_TABLE: &str = "ways";
-/// The maps for young connections.
-const TEMPLATES: &str = "templates";
-const SLOTS: &str = "slots";
-const YOUTH: &str = ".data";
 /// The ring buffer through which the programs report flows.
 const REPORTS: &str = "reports";
 /// The maps for the shortcut past the VXLAN devices.
@@ -84,11 +74,10 @@ const HANDLE: TcHandle = TcHandle::new((FILTER_HANDLE >> u16::BITS) as u16, FILT
 /// The names of the two programs for one direction of a link.
 #[derive(Clone, Copy, Debug)]
 struct ProgramPair {
-    /// The stub that is attached to the link and tail-calls `called`. The stub stays attached after
+    /// The stub that is attached as a filter and tail-calls `called`. The stub stays attached after
     /// the daemon has exited, but its tail call then fails.
     caller: &'static str,
-    /// The program that does the work. On a tcx egress hook, it is attached directly, without the
-    /// stub.
+    /// The program that does the work. With tcx, it is attached directly, without the stub.
     called: &'static str,
 }
 
@@ -118,40 +107,13 @@ pub struct Programs {
     /// The map [`CALLED`], which has to stay open: the kernel empties it when the last process
     /// closes it.
     _called: ProgramArray<MapData>,
-    flow_table: SharedFlowTable,
 }
 
 /// The programs on a link. Dropping it detaches them.
 #[derive(Debug)]
 pub struct AttachedPrograms {
-    _ingress: IngressStub,
+    _ingress: SchedClassifierLink,
     _egress: SchedClassifierLink,
-}
-
-#[derive(Debug)]
-enum IngressStub {
-    Filter { _link: SchedClassifierLink },
-    Tcx { _stub: TcxStub },
-}
-
-/// A stub attached with tcx. The kernel keeps it attached even if the daemon is killed, so `drop`
-/// detaches it explicitly.
-#[derive(Debug)]
-struct TcxStub {
-    link: u32,
-    id: u32,
-    flow_table: SharedFlowTable,
-}
-
-impl Drop for TcxStub {
-    fn drop(&mut self) {
-        // Once the stub is detached, the packets of young connections take the slow path. So hand
-        // those connections over to conntrack first.
-        self.flow_table.change_templates(Templates::withdraw);
-        if let Err(error) = tcx::detach_ingress(self.link, self.id) {
-            debug!(%error, link = self.link, "cannot detach a program of the fast path");
-        }
-    }
 }
 
 /// What the daemon shares with the programs, besides the flow table.
@@ -159,12 +121,10 @@ pub struct Maps {
     pub reports: RingBuf<MapData>,
     pub shortcut: Map,
     pub peers: Map,
-    pub slots: Map,
 }
 
 impl Programs {
-    /// Loads the programs into the kernel, and puts their tables into `flow_table`. Detaches the
-    /// stubs of the previous daemon.
+    /// Loads the programs into the kernel, and puts their table into `flow_table`.
     ///
     /// # Errors
     /// If the kernel does not support them, or a capability is missing.
@@ -173,18 +133,6 @@ impl Programs {
         mode: EncryptionMode,
         flow_table: &SharedFlowTable,
     ) -> Result<(Self, Maps), Problem> {
-        let sweeper = Sweeper::load().map_err(|error| load_problem(&error))?;
-        if let Err(problem) = stubs::detach(config, Some(&sweeper)) {
-            warn!(%problem, "cannot remove the previous daemon's programs");
-        }
-        // Young connections need Linux 6.1. In older kernels, conntrack reacts differently to the
-        // notices (`bpf/fast_path/notices.h`), and some architectures lack the atomic eBPF
-        // instructions.
-        let object = if kernel_is_at_least(6, 1) {
-            OBJECT
-        } else {
-            OBJECT_WITHOUT_YOUNG
-        };
         let vxlan_port = config.vxlan_port.to_be();
         // The programs expect the WireGuard ports as a range: the first port and a count.
         let last_port = mode
@@ -198,48 +146,35 @@ impl Programs {
             .override_global("vxlan_port", &vxlan_port, true)
             .override_global("wireguard_port", &config.wireguard_port, true)
             .override_global("wireguard_ports", &wireguard_ports, true)
-            .load(object);
+            .load(OBJECT);
         let mut loaded = loaded.map_err(|error| load_problem(&error))?;
         let pairs = if mode.has_tunnels() {
             &PROGRAMS[..]
         } else {
             &PROGRAMS[..PROGRAMS_WITHOUT_ENCRYPTION]
         };
-        let mut tcx_stubs = Vec::new();
         for name in pairs.iter().flat_map(|pair| [pair.caller, pair.called]) {
             let program = classifier(loaded.program_mut(name)).map_err(problem)?;
             program.load().map_err(|error| load_problem(&error))?;
-            if [FROM_PEER.caller, FROM_WIREGUARD.caller].contains(&name) {
-                tcx_stubs.push(program.info().map_err(problem)?.id());
-            }
         }
-        stubs::record(config, tcx_stubs)?;
         let mut take_map = |name| loaded.take_map(name).ok_or_else(|| missing_map(name));
         let flows = take_map(FLOW_TABLE)?;
-        let templates = take_map(TEMPLATES)?;
-        let youth = take_map(YOUTH)?;
         let called = take_map(CALLED)?;
         let reports = take_map(REPORTS)?;
         let maps = Maps {
             reports: RingBuf::try_from(reports).map_err(problem)?,
             shortcut: take_map(SHORTCUT_CONFIG)?,
             peers: take_map(PEERS)?,
-            slots: take_map(SLOTS)?,
         };
         let encrypted_cidrs = match config.encryption {
             Encryption::Required => config.cluster_cidrs.clone(),
             Encryption::Auto => Vec::new(),
         };
-        flow_table.set(Tables {
-            flows: FlowTable::new(flows, encrypted_cidrs.clone()).map_err(problem)?,
-            templates: Templates::new(templates, youth, sweeper, encrypted_cidrs)
-                .map_err(problem)?,
-        });
+        flow_table.set(FlowTable::new(flows, encrypted_cidrs).map_err(problem)?);
         let called = register_called_programs(&mut loaded, called, pairs)?;
         let programs = Self {
             loaded,
             _called: called,
-            flow_table: flow_table.clone(),
         };
         Ok((programs, maps))
     }
@@ -260,56 +195,36 @@ impl Programs {
             LinkKind::Vxlan | LinkKind::Uplink => (FROM_PEER, TO_PEER),
             LinkKind::Wireguard => (FROM_WIREGUARD, TO_WIREGUARD),
         };
-        // Attach the ingress stub first. The egress program can make a connection young at once,
-        // and that connection's next packets must then pass the ingress stub.
-        let (ingress, egress) = match hook {
-            Hook::Tcx => {
-                let _stub = self.attach_tcx_stub(ingress.caller, link)?;
-                let egress = self.attach_link(egress.called, |program| {
-                    let last = TcAttach::Tcx {
-                        attach_type: TcAttachType::Egress,
-                        order: LinkOrder::last(),
-                    };
-                    program.attach(link, last)
-                })?;
-                (IngressStub::Tcx { _stub }, egress)
-            }
-            Hook::Filter => {
-                let mut filter = |name, direction| {
-                    self.attach_link(name, |program| add_filter(program, link, direction))
-                };
-                let _link = filter(ingress.caller, TcAttachType::Ingress)?;
-                let egress = filter(egress.caller, TcAttachType::Egress)?;
-                (IngressStub::Filter { _link }, egress)
-            }
-        };
         Ok(AttachedPrograms {
-            _ingress: ingress,
-            _egress: egress,
+            _ingress: self.attach_one(ingress, link, TcAttachType::Ingress, hook)?,
+            _egress: self.attach_one(egress, link, TcAttachType::Egress, hook)?,
         })
     }
 
-    fn attach_tcx_stub(&mut self, name: &str, link: u32) -> Result<TcxStub, Problem> {
-        let program = classifier(self.loaded.program_mut(name)).map_err(problem)?;
-        let id = program.info().map_err(problem)?.id();
-        let descriptor = program.fd().map_err(problem)?;
-        tcx::attach_ingress(link, descriptor.as_fd()).map_err(problem)?;
-        let flow_table = self.flow_table.clone();
-        Ok(TcxStub {
-            link,
-            id,
-            flow_table,
-        })
-    }
-
-    /// Calls `attach` with the named program. Dropping the returned link detaches the program.
-    fn attach_link(
+    /// Attaches the program for one direction. Dropping the result detaches it.
+    fn attach_one(
         &mut self,
-        name: &str,
-        attach: impl FnOnce(&mut SchedClassifier) -> Result<SchedClassifierLinkId, ProgramError>,
+        pair: ProgramPair,
+        link: u32,
+        direction: TcAttachType,
+        hook: Hook,
     ) -> Result<SchedClassifierLink, Problem> {
+        let name = match hook {
+            Hook::Tcx => pair.called,
+            Hook::Filter => pair.caller,
+        };
         let program = classifier(self.loaded.program_mut(name)).map_err(problem)?;
-        let id = attach(program).map_err(problem)?;
+        let attached = match hook {
+            Hook::Tcx => {
+                let last = TcAttach::Tcx {
+                    attach_type: direction,
+                    order: LinkOrder::last(),
+                };
+                program.attach(link, last)
+            }
+            Hook::Filter => add_filter(program, link, direction),
+        };
+        let id = attached.map_err(problem)?;
         program.take_link(id).map_err(problem)
     }
 }
@@ -395,31 +310,4 @@ fn load_problem(error: &(dyn std::error::Error + 'static)) -> Problem {
         ),
     };
     Problem::new("fast path", cause)
-}
-
-#[cfg(test)]
-mod tests {
-    use object::{File, Object, ObjectSection};
-
-    use super::*;
-
-    /// `BPF_STX | BPF_ATOMIC`, without the two bits of the operand's size.
-    const ATOMIC: u8 = 0xc3;
-    const SIZE_BITS: u8 = 0x18;
-
-    /// Whether the object contains an atomic instruction that requires Linux 5.12. Older kernels
-    /// only have the plain atomic addition, whose immediate operand is 0.
-    fn has_newer_atomics(object: &[u8]) -> bool {
-        let file = File::parse(object).unwrap();
-        let code = file.section_by_name("classifier").unwrap().data().unwrap();
-        let (instructions, _) = code.as_chunks::<8>();
-        let mut instructions = instructions.iter();
-        instructions.any(|bytes| bytes[0] & !SIZE_BITS == ATOMIC && bytes[4..] != [0; 4])
-    }
-
-    #[test]
-    fn object_for_older_kernels_has_no_compare_and_swap() {
-        assert!(has_newer_atomics(OBJECT));
-        assert!(!has_newer_atomics(OBJECT_WITHOUT_YOUNG));
-    }
 }

@@ -14,9 +14,6 @@ const STEERING_FILES: [&str; 2] = ["rps_cpus", "rps_flow_cnt"];
 pub struct Qdiscs {
     /// The indexes of the links that have a queueing discipline, even if it only holds filters.
     links: HashSet<u32>,
-    /// The indexes of the links whose queueing discipline queues packets, rather than only holding
-    /// filters.
-    queued_links: HashSet<u32>,
     /// Whether any link has a queue other than the kernel's default.
     pub has_shaper: bool,
 }
@@ -24,22 +21,16 @@ pub struct Qdiscs {
 impl Qdiscs {
     pub fn read(route: &mut Handle) -> netlink::Result<Self> {
         let all = route.qdiscs()?;
-        let queues = || all.iter().filter(|qdisc| qdisc.for_filters.is_none());
+        let mut queues = all.iter().filter(|qdisc| qdisc.for_filters.is_none());
         Ok(Self {
             links: all.iter().map(|qdisc| qdisc.link).collect(),
-            queued_links: queues().map(|qdisc| qdisc.link).collect(),
-            has_shaper: queues().any(|qdisc| !qdisc.is_default),
+            has_shaper: queues.any(|qdisc| !qdisc.is_default),
         })
     }
 
     /// Whether the link with this index has a queueing discipline.
     pub fn are_on(&self, link: u32) -> bool {
         self.links.contains(&link)
-    }
-
-    /// Like [`Self::are_on`], but ignores a queueing discipline that only holds filters.
-    pub fn have_queue_on(&self, link: u32) -> bool {
-        self.queued_links.contains(&link)
     }
 }
 

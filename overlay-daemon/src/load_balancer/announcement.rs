@@ -13,7 +13,7 @@ use node_api::{Problem, error_chain};
 use tracing::debug;
 
 use crate::system::ebpf;
-use crate::system::frames::{FrameKind, FrameSender};
+use crate::system::frames::FrameSender;
 
 const MIN_FRAME_LENGTH: usize = 60;
 
@@ -21,7 +21,7 @@ pub(super) struct Announcer(FrameSender);
 
 impl Announcer {
     pub fn load() -> Result<Self, Problem> {
-        let sender = FrameSender::load(FrameKind::Announcement);
+        let sender = FrameSender::load();
         sender.map(Self).map_err(|error| load_problem(&error))
     }
 
@@ -38,7 +38,7 @@ impl Announcer {
         // Building a frame only fails if it is too large. Ours are small, so `flatten` never skips
         // one.
         for frame in frames.into_iter().flatten() {
-            match self.0.send(link, 0, &frame) {
+            match self.0.send(link, &frame) {
                 Ok(true) => {}
                 result => debug!(?result, %address, "cannot announce an address"),
             }

@@ -5,7 +5,6 @@
 //! - `detoured`: an exception to the `uplink_source` guard
 //! - `drops`: counts, logs and drops the packets that a guard rejects
 //! - `masquerade`, `fixed_source`: source NAT
-//! - `notices`: drops the packets that the fast path injects to update conntrack
 //! - `to_nodes`: marks packets from pods to an encrypted peer's underlay address for the tunnel
 //! - `vpn_only`: keeps the VXLAN packets for pinned peers inside their VPNs
 //! - `tailscale`: stops Tailscale from sending its own packets through the overlay when the overlay
@@ -30,7 +29,6 @@ mod fixed_source;
 pub mod forward;
 pub mod limits;
 mod masquerade;
-mod notices;
 pub mod overlay_ports;
 mod rules;
 mod sources;
@@ -47,7 +45,7 @@ use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use netlink::nft::{Chain, Expr, Handle, Hook, IpFamily, Op, Transaction};
 use node_api::channel::Kind;
-use node_api::config::{Config, Encryption, FastPath, MembershipKind};
+use node_api::config::{Config, Encryption, MembershipKind};
 use node_api::names::MULTICAST_VNI_BIT;
 use node_api::tunnels::EncryptionMode;
 use node_api::{Guard, Node, contains};
@@ -131,7 +129,6 @@ pub struct Firewall {
     /// Whether kube-proxy or the Services table may mark connections for source NAT.
     may_have_service_proxy: bool,
     has_egress: bool,
-    has_fast_path: bool,
     disabled_guards: Vec<Guard>,
     /// The nflog group for the packets that guards drop.
     log_group: u16,
@@ -228,7 +225,6 @@ impl Firewall {
             has_services: config.services,
             may_have_service_proxy: config.membership == MembershipKind::Kubernetes,
             has_egress: config.has_egress(),
-            has_fast_path: config.fast_path != FastPath::Off,
             disabled_guards: config.disabled_guards.clone(),
             log_group: config.flow_log_group,
             ..Self::default()
@@ -291,7 +287,6 @@ impl Firewall {
             .chain(overlay_ports::CHAINS)
             .chain(limits::CHAINS)
             .chain(masquerade::CHAINS)
-            .chain(notices::CHAINS)
             .chain(vpn_only::CHAINS)
             .chain(tailscale::CHAINS);
         // A base chain costs time even if it is empty.
@@ -327,7 +322,6 @@ impl Firewall {
         self.add_fixed_source(&mut rules);
         self.add_vpn_only(&mut rules);
         self.add_tailscale_rules(&mut rules);
-        self.add_notice_rule(&mut rules);
         rules.into_list()
     }
 

@@ -9,7 +9,6 @@ use services::Protocol;
 
 use super::conntrack_limits;
 use super::sets::{self, Set};
-use crate::fast_path::SharedFlowTable;
 use crate::nft::Operation;
 
 /// Access to the elements of the table, and to connection tracking.
@@ -42,16 +41,14 @@ pub(super) struct NetlinkKernel {
     config: Config,
     conntrack: conntrack::Handle,
     nft: nft::Handle,
-    paths: SharedFlowTable,
 }
 
 impl NetlinkKernel {
-    pub fn new(config: &Config, paths: SharedFlowTable) -> netlink::Result<Self> {
+    pub fn new(config: &Config) -> netlink::Result<Self> {
         Ok(Self {
             config: config.clone(),
             conntrack: conntrack::Handle::new()?,
             nft: nft::Handle::new()?,
-            paths,
         })
     }
 }
@@ -95,10 +92,6 @@ impl ServiceKernel for NetlinkKernel {
     }
 
     fn delete_handshakes(&mut self, is_stale: impl Fn(&Addresses) -> bool) -> netlink::Result<()> {
-        // The fast path can carry a new connection of which conntrack has seen only the SYN, so the
-        // entry looks like an unanswered handshake. Update those entries first. Otherwise we could
-        // delete an established connection that is older than its Service.
-        self.paths.hand_over_young();
         let handshakes = self.conntrack.unanswered(is_stale)?;
         self.conntrack.delete_entries(handshakes)
     }

@@ -1,9 +1,6 @@
-//! Lists the tcx programs of a link, and attaches programs that outlive the process.
+//! Lists the tcx programs of a link, and detaches programs that another process has left there.
 //!
-//! aya can do neither. Its query opens each program, which requires CAP_SYS_ADMIN. And it always
-//! attaches through a `bpf_link`, so the program is detached when that file descriptor is closed.
-
-use std::os::fd::{AsRawFd, BorrowedFd};
+//! aya can do neither, because it opens each program, which requires CAP_SYS_ADMIN.
 
 use nix::errno::Errno;
 use nix::libc;
@@ -32,7 +29,7 @@ struct Query {
     revision: u64,
 }
 
-/// The part of `union bpf_attr` for `BPF_PROG_ATTACH` and `BPF_PROG_DETACH`.
+/// The part of `union bpf_attr` for `BPF_PROG_DETACH`.
 #[derive(Default)]
 #[repr(C)]
 struct Attachment {
@@ -66,26 +63,12 @@ pub(crate) fn lacks_tcx(link: u32) -> bool {
     query(link, TcxHook::Ingress) == Err(Errno::EINVAL)
 }
 
-/// Attaches a program after the link's other ingress programs. The program stays attached until
-/// [`detach_ingress`] is called, even if this process exits.
-pub(crate) fn attach_ingress(link: u32, program: BorrowedFd<'_>) -> nix::Result<()> {
-    const BPF_PROG_ATTACH: libc::c_long = 8;
-    let attachment = Attachment {
-        link,
-        program: program.as_raw_fd().cast_unsigned(),
-        hook: TcxHook::Ingress as u32,
-        ..Attachment::default()
-    };
-    change(BPF_PROG_ATTACH, attachment)
-}
-
 /// Detaches the ingress program with this id, and returns whether the link had it.
 ///
 /// Opening a program by its id requires CAP_SYS_ADMIN, so we identify the program by its position
 /// in the chain instead. We also pass the chain's revision, so that the kernel refuses the request
 /// if the chain has changed since our query.
 pub(crate) fn detach_ingress(link: u32, id: u32) -> nix::Result<bool> {
-    const BPF_PROG_DETACH: libc::c_long = 9;
     const BPF_F_BEFORE: u32 = 1 << 3;
     const BPF_F_ID: u32 = 1 << 5;
     let chain = empty_without_hook(query(link, TcxHook::Ingress))?;
@@ -103,7 +86,7 @@ pub(crate) fn detach_ingress(link: u32, id: u32) -> nix::Result<bool> {
         expected_revision: chain.revision,
         ..Attachment::default()
     };
-    change(BPF_PROG_DETACH, attachment).map(|()| true)
+    detach(attachment).map(|()| true)
 }
 
 /// Maps the two errors that imply "no programs" to an empty chain.
@@ -139,10 +122,12 @@ fn query(link: u32, hook: TcxHook) -> nix::Result<Chain> {
 }
 
 #[allow(unsafe_code, reason = "see the module's documentation")]
-fn change(command: libc::c_long, attachment: Attachment) -> nix::Result<()> {
+fn detach(attachment: Attachment) -> nix::Result<()> {
+    const BPF_PROG_DETACH: libc::c_long = 9;
     let size = size_of::<Attachment>();
     // SAFETY: the kernel only reads `attachment`, which has no pointers.
-    let status = unsafe { libc::syscall(libc::SYS_bpf, command, &raw const attachment, size) };
+    let status =
+        unsafe { libc::syscall(libc::SYS_bpf, BPF_PROG_DETACH, &raw const attachment, size) };
     Errno::result(status).map(drop)
 }
 

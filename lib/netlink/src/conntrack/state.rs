@@ -13,7 +13,7 @@ use crate::attributes::{
     as_array, encode_attribute, encode_nested, find_attribute, find_nested, skip, text,
 };
 use crate::error::{Error, Result};
-use crate::netfilter::{IPS_ASSURED, IPS_CONFIRMED, IPS_DST_NAT, IPS_SEEN_REPLY, IPS_SEQ_ADJUST};
+use crate::netfilter::{IPS_DST_NAT, IPS_SEEN_REPLY, IPS_SEQ_ADJUST};
 use crate::request::{Bytes, Request};
 
 /// `IPCTNL_MSG_CT_NEW`. Without `NLM_F_CREATE`, this message changes an existing entry.
@@ -74,8 +74,6 @@ pub struct TcpChange {
     pub cleared_flags: u8,
     /// The seconds until the entry expires.
     pub timeout: Option<u32>,
-    /// Whether to set the status bits that a completed handshake would set.
-    pub completes_handshake: bool,
 }
 
 /// `IP_CT_TCP_FLAG_BE_LIBERAL`: packets outside of the window are valid.
@@ -134,12 +132,6 @@ impl TcpChange {
         let mut attributes = encode_nested(CTA_PROTOINFO, encode_nested(CTA_PROTOINFO_TCP, tcp));
         if let Some(seconds) = self.timeout {
             attributes.extend(encode_attribute(CTA_TIMEOUT, seconds.to_be_bytes().into()));
-        }
-        if self.completes_handshake {
-            // The kernel refuses a status without IPS_CONFIRMED. It preserves the NAT bits, so we
-            // need not repeat them.
-            let status = IPS_CONFIRMED | IPS_SEEN_REPLY | IPS_ASSURED;
-            attributes.extend(encode_attribute(CTA_STATUS, status.to_be_bytes().into()));
         }
         attributes
     }

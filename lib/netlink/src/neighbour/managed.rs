@@ -3,7 +3,7 @@
 
 use std::net::IpAddr;
 
-use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
+use netlink_packet_core::NLM_F_REPLACE;
 use netlink_packet_route::neighbour::{
     NeighbourAttribute, NeighbourExtFlags, NeighbourFlags, NeighbourMessage, NeighbourState,
 };
@@ -22,20 +22,6 @@ pub struct ManagedNeighbour {
 }
 
 impl ManagedNeighbour {
-    /// Adds the entry, or converts an existing entry to a managed one. A converted entry keeps its
-    /// MAC, but loses its permanent state. Equivalent to
-    /// `ip neighbour replace IP dev NAME managed protocol P`.
-    pub fn replace(&self) -> Request {
-        let mut message = message(self.dev, self.ip, NeighbourState::None);
-        message.attributes.extend([
-            NeighbourAttribute::ExtFlags(NeighbourExtFlags::Managed),
-            NeighbourAttribute::Protocol(self.protocol.into()),
-        ]);
-        let flags = NLM_F_CREATE | NLM_F_REPLACE;
-        let object = object(self.dev, self.ip);
-        Request::new(RTM_NEWNEIGH, flags, &message, "replace", object)
-    }
-
     /// Converts the entry to an ordinary one. It keeps its MAC and state, so no packet has to wait
     /// for a new resolution. Equivalent to `ip neighbour change IP dev NAME use`.
     pub fn release(&self) -> Request {

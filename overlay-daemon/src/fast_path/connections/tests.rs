@@ -63,9 +63,6 @@ struct FakeKernel {
     mode_writes: usize,
     has_current_rules: bool,
     has_bridge_netfilter: bool,
-    /// The `connection` argument of each call to `examine_pair`.
-    pairs: Vec<Connection>,
-    rescued: Vec<Connection>,
     obstacle: Option<Obstacle>,
     transmission: Transmission,
     /// The links and the earlier verdict of each examination.
@@ -186,26 +183,8 @@ impl ConnectionKernel for FakeKernel {
         }
     }
 
-    fn take_rescued(&mut self) -> Vec<Connection> {
-        std::mem::take(&mut self.rescued)
-    }
-
     fn is_untracked(&self, _: &Connection) -> bool {
         !self.has_bridge_netfilter
-    }
-
-    fn examine_pair(
-        &mut self,
-        connection: &Connection,
-        _: Option<&Tracked>,
-        _: Ends,
-    ) -> Result<Option<Obstacle>, MapError> {
-        self.pairs.push(*connection);
-        Ok(self.obstacle.clone())
-    }
-
-    fn remove_expired_pairs(&mut self) -> Option<Instant> {
-        None
     }
 
     fn examine_shortcut(&mut self) -> Option<Result<ShortcutConfig, ShortcutObstacle>> {
@@ -234,8 +213,6 @@ fn node() -> Node {
         mode_writes: 0,
         has_current_rules: true,
         has_bridge_netfilter: true,
-        pairs: Vec::new(),
-        rescued: Vec::new(),
         obstacle: None,
         transmission: Transmission::Original,
         examinations: Vec::new(),
@@ -703,27 +680,4 @@ fn bridged_connection_without_entry_is_fast_only_without_br_netfilter() {
     node.seen(key)[0].fast_packets = 1000;
     assert_eq!(node.step(), CHECK_INTERVAL);
     assert_eq!(node.mode(key), None);
-}
-
-#[test]
-fn rescued_connection_is_followed() {
-    let mut node = node();
-    let key = node.track(liberal(1));
-    node.kernel.rescued.push(tcp(1).connection);
-    node.report(ProgramReport::NodeIsBusy);
-    node.step();
-    assert_eq!(node.mode(key), Some(Mode::Dormant));
-}
-
-#[test]
-fn pair_is_examined_only_for_the_direction_of_its_entry() {
-    let mut node = node();
-    let key = node.track(tcp(1));
-    node.kernel.obstacle = Some(Obstacle::FullTable);
-    node.report(ProgramReport::PairIsBusy(bridged_sample(replies(&tcp(1)))));
-    assert_eq!(node.kernel.pairs, []);
-    node.report(ProgramReport::PairIsBusy(bridged_sample(key)));
-    assert_eq!(node.kernel.pairs, [tcp(1).connection]);
-    let expected = Obstacle::OfPair(Obstacle::FullTable.into());
-    assert_eq!(node.recent_obstacles[0].obstacle, expected);
 }
