@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
+use ipnetwork::IpNetwork;
 use netlink::raw::octets;
 
 /// The result of a condition, across all packets in one direction of a connection.
@@ -94,6 +95,15 @@ pub(super) fn known_address(address: IpAddr) -> Vec<Byte> {
     known(&octets(address))
 }
 
+/// The bytes of any address in `network`.
+pub(super) fn any_address(network: IpNetwork) -> Vec<Byte> {
+    let bytes = known_address(network.network()).into_iter();
+    let masked = bytes.zip(octets(network.mask()));
+    masked
+        .map(|(byte, mask)| byte.with_varying(!mask))
+        .collect()
+}
+
 /// The result of a condition on these bytes that we can't evaluate.
 pub(super) fn uncertainty(bytes: &[Byte]) -> Truth {
     if bytes.iter().any(|byte| byte.varying != 0) {
@@ -119,13 +129,17 @@ pub(super) fn is_in(bytes: &[Byte], ranges: &[RangeInclusive<Vec<u8>>]) -> Truth
 /// Whether the leading bytes fall in the range. Compares as many bytes as the bounds have.
 fn is_in_range(bytes: &[Byte], range: &RangeInclusive<Vec<u8>>) -> Truth {
     let bytes = bytes.get(..range.start().len()).unwrap_or(bytes);
-    let is_known = bytes.iter().all(|byte| byte.unknown_bits() == 0);
-    if is_known {
-        // Big-endian numbers sort the same way as their byte sequences.
-        let values = || bytes.iter().map(|byte| &byte.value);
-        return Truth::of(values().ge(range.start()) && values().le(range.end()));
+    // Big-endian numbers sort the same way as their byte sequences.
+    let lowest = || bytes.iter().map(|byte| byte.value & !byte.unknown_bits());
+    let highest = || bytes.iter().map(|byte| byte.value | byte.unknown_bits());
+    let (start, end) = (range.start().iter().copied(), range.end().iter().copied());
+    if lowest().ge(start.clone()) && highest().le(end.clone()) {
+        return Truth::Always;
     }
-    // The known bits can rule out a single value. For a wider range, the result stays uncertain.
+    if highest().lt(start) || lowest().gt(end) {
+        return Truth::Never;
+    }
+    // Any known bit can rule out a single value.
     let is_single_value = range.start() == range.end();
     let mut pairs = bytes.iter().zip(range.start());
     if is_single_value && pairs.any(|(byte, wanted)| byte.differs_from(*wanted)) {

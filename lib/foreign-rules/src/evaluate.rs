@@ -1,5 +1,6 @@
 //! Evaluates a rule's conditions against packets whose bits are only partly known.
 
+use std::slice;
 use std::sync::Arc;
 
 use netlink::Result;
@@ -18,7 +19,8 @@ pub(super) type ChainReader<'a> = &'a mut dyn FnMut(&str) -> Result<Arc<[Decoded
 
 /// What is known about the packets that the rules are evaluated against.
 pub(super) trait Packets {
-    /// What is known about the bytes of a field.
+    /// What is known about the bytes of a field. Empty if the packets lack the field, in which case
+    /// the rule doesn't match.
     fn load(&self, field: &Field) -> Vec<Byte>;
 }
 
@@ -46,7 +48,11 @@ impl<'a> Evaluator<'a> {
     /// verdicts are left to the caller.
     pub fn execute(&mut self, step: &'a Step) {
         match step {
-            Step::Load(to, field) => self.write(*to, &self.packets.load(field)),
+            Step::Load(to, field) => {
+                let bytes = self.packets.load(field);
+                self.require(Truth::of(!bytes.is_empty()));
+                self.write(*to, &bytes);
+            }
             Step::Mask {
                 from,
                 to,
@@ -83,10 +89,8 @@ impl<'a> Evaluator<'a> {
             Step::Dispatch(register, elements) => {
                 for (element, verdict) in elements {
                     let key = self.read(*register);
-                    // An element without a key is an interval or a default, which may match any
-                    // key.
                     let is_element = match element {
-                        Some(element) => is_in(key, &[element.clone()..=element.clone()]),
+                        Some(keys) => is_in(key, slice::from_ref(keys)),
                         None => uncertainty(key),
                     };
                     self.record_verdict(is_element, verdict);
@@ -99,6 +103,7 @@ impl<'a> Evaluator<'a> {
             | Step::Comment(_)
             | Step::Counter
             | Step::Log
+            | Step::NewAddress(_)
             | Step::Translate(_) => {}
         }
     }
@@ -113,6 +118,13 @@ impl<'a> Evaluator<'a> {
     /// Whether the value that starts at this register can differ between packets.
     pub fn is_varying(&self, register: Register) -> bool {
         uncertainty(self.read(register)) == Truth::Varying
+    }
+
+    /// Whether the value that starts at this register is known to be zero.
+    pub fn is_zero(&self, register: Register) -> bool {
+        self.read(register)
+            .iter()
+            .all(|byte| *byte == Byte::known(0))
     }
 
     /// Records a verdict that depends on `condition` and on the earlier conditions. Skips it if it

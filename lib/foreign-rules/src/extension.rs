@@ -17,13 +17,14 @@ use super::steps::{Field, Header, SCRATCH, SetId, Step, Verdict, compare_masked,
 
 /// Stateless matches whose result is the same for all packets in a direction, or only changes with
 /// the time of day.
-const CONSTANT: [&str; 21] = [
+const CONSTANT: [&str; 20] = [
     "ah",
     "cgroup",
+    "connlabel",
+    "connmark",
     "devgroup",
     "dscp",
     "esp",
-    "frag",
     "helper",
     "hl",
     "icmp",
@@ -34,8 +35,6 @@ const CONSTANT: [&str; 21] = [
     "mac",
     "pkttype",
     "policy",
-    "rpfilter",
-    "rt",
     "time",
     "tos",
     "ttl",
@@ -57,11 +56,16 @@ const PORT_RANGES_LENGTH: usize = 8;
 
 /// Translates a match to steps. An unknown or undecodable match counts as a per-packet effect.
 pub(super) fn condition(name: &str, revision: u32, info: &[u8]) -> Vec<Step> {
+    const XT_RPFILTER_INVERT: u8 = 1 << 2;
     let steps = match name {
         "comment" => Some(vec![Step::Comment(text(info))]),
         "addrtype" => Some(address_type(revision, info)),
-        "physdev" => Some(depends_on(Field::Origin)),
-        "connlabel" | "connmark" => Some(depends_on(Field::PerConnection)),
+        "physdev" => Some(depends_on(Field::Port)),
+        // These need an IPv6 extension header, and such packets never take the fast path.
+        "frag" | "rt" => Some(between_pods(false)),
+        "rpfilter" => info
+            .first()
+            .map(|flags| between_pods(flags & XT_RPFILTER_INVERT == 0)),
         "set" => ipset(info),
         "mark" => mark(info),
         "sctp" => sctp(info),
@@ -87,33 +91,49 @@ pub(super) fn target(name: &str, revision: u32, info: &[u8], family: u8) -> Vec<
                 .into_iter()
                 .collect(),
         ),
-        // `None`: the value doesn't come from a register, and counts as the same for all packets.
-        "MARK" | "CLASSIFY" => Step::Assign(None),
-        "CONNMARK" => {
-            let load = Step::Load(SCRATCH, Field::PerConnection);
+        // `struct xt_connmark_tginfo1` starts with the bits to set. Without any, the target only
+        // copies or clears marks.
+        "CONNMARK" if u32_at(info, 0) == Some(0) => {
+            let load = Step::Load(SCRATCH, Field::BetweenPods(0));
             return vec![load, Step::Assign(Some(SCRATCH))];
         }
+        // `None`: the value doesn't come from a register, and counts as the same for all packets.
+        "CLASSIFY" | "CONNMARK" | "MARK" => Step::Assign(None),
         _ => Step::Effect(name.to_owned()),
     };
+    if matches!(name, "DNAT" | "NETMAP" | "SNAT") {
+        let range = nat_range(revision, info, family);
+        let addresses = range.map(|(first, last, _)| first.to_vec()..=last.to_vec());
+        return vec![Step::NewAddress(addresses), step];
+    }
     vec![step]
 }
 
-/// The `DNAT` target's first address and port; `None` if it has no port. Revision 0 has a
-/// `struct nf_nat_ipv4_multi_range_compat`, and later ones have a `struct nf_nat_range`.
-fn dnat_destination(revision: u32, info: &[u8], family: u8) -> Option<SocketAddr> {
-    let address_offset = if revision == 0 { 8 } else { 4 };
-    let port_offset = if revision == 0 { 16 } else { 36 };
-    let address_length = if revision != 0 && family == NFPROTO_IPV6 {
-        16
-    } else {
-        4
+/// A NAT target's first and last address, and its first port or 0. Revision 0 for IPv4 has a
+/// `struct nf_nat_ipv4_multi_range_compat`, and the others have a `struct nf_nat_range`.
+fn nat_range(revision: u32, info: &[u8], family: u8) -> Option<(&[u8], &[u8], u16)> {
+    let (first, last, port, length) = match (family, revision) {
+        (NFPROTO_IPV6, _) => (4, 20, 36, 16),
+        (_, 0) => (8, 12, 16, 4),
+        _ => (4, 20, 36, 4),
     };
-    let port = u16::from_be(u16_at(info, port_offset)?);
-    if port == 0 {
-        return None;
-    }
-    let address = ip(info.get(address_offset..address_offset + address_length)?)?;
-    Some(SocketAddr::new(address, port))
+    let address = |offset: usize| info.get(offset..offset + length);
+    Some((
+        address(first)?,
+        address(last)?,
+        u16::from_be(u16_at(info, port)?),
+    ))
+}
+
+/// The `DNAT` target's first address and port; `None` if it has no port.
+fn dnat_destination(revision: u32, info: &[u8], family: u8) -> Option<SocketAddr> {
+    let (address, _, port) = nat_range(revision, info, family)?;
+    (port != 0).then_some(SocketAddr::new(ip(address)?, port))
+}
+
+/// Returns the steps for a constant condition whose result is only known for packets between pods.
+fn between_pods(matches: bool) -> Vec<Step> {
+    has_any_bit(Field::BetweenPods(matches.into()), &[0xff; 4], false).into()
 }
 
 /// Returns the steps for a condition that we can't evaluate, but that is known to depend on
@@ -148,11 +168,8 @@ fn address_type(revision: u32, info: &[u8]) -> Vec<Step> {
 /// Decodes the `set` match, whose `struct xt_set_info` starts with the set's index. We don't
 /// evaluate the lookup, but `Step::Set` records the set because its elements may have counters.
 fn ipset(info: &[u8]) -> Option<Vec<Step>> {
-    let index = u16_at(info, 0)?;
-    // A set can match on ports, so the result can differ from one connection to the next.
-    let mut steps = depends_on(Field::PerConnection);
-    steps.push(Step::Set(SetId::Ipset(index)));
-    Some(steps)
+    let set = SetId::Ipset(u16_at(info, 0)?);
+    Some(vec![Step::Condition(Truth::Constant), Step::Set(set)])
 }
 
 /// Decodes the `mark` match (`struct xt_mark_mtinfo1`).
@@ -221,7 +238,7 @@ fn conntrack(revision: u32, info: &[u8]) -> Option<Vec<Step>> {
     // the rule was written as `-m state`.
     let has_other_options = flags & !(XT_CONNTRACK_STATE | XT_CONNTRACK_STATE_ALIAS) != 0;
     if has_other_options {
-        steps.extend(depends_on(Field::PerConnection));
+        steps.push(Step::Condition(Truth::Constant));
     }
     Some(steps)
 }
@@ -301,7 +318,7 @@ fn multiport(info: &[u8]) -> Option<Vec<Step>> {
         XT_MULTIPORT_SOURCE => Field::SOURCE_PORT,
         XT_MULTIPORT_DESTINATION => Field::DESTINATION_PORT,
         // `XT_MULTIPORT_EITHER` is not evaluated.
-        _ => return Some(depends_on(Field::PerConnection)),
+        _ => return Some(vec![Step::Condition(Truth::Constant)]),
     };
     let port = |index: usize| u16_at(info, PORTS_OFFSET + 2 * index);
     let mut ranges = Vec::new();

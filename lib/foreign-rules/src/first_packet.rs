@@ -12,7 +12,7 @@ use super::packet_flow::{NAME_LENGTH, family_of, interface_name};
 use super::steps::{DecodedRule, Field, Header, IpHeader, Step, Verdict};
 
 /// The bit for the `new` state, in both nftables and iptables matches.
-const NEW: u32 = 1 << 3;
+pub(super) const NEW: u32 = 1 << 3;
 /// `LOOPBACK_IFINDEX`.
 const LOOPBACK: u32 = 1;
 /// Effects that always let the rule continue. Any other effect, such as `limit`, may end the rule
@@ -117,8 +117,10 @@ impl Packets for FirstPacket {
             | Field::InputIndex
             | Field::OutputIndex
             | Field::Direction
+            | Field::ConnectionMark
             | Field::Origin
-            | Field::PerConnection
+            | Field::Port
+            | Field::BetweenPods(_)
             | Field::Constant
             | Field::Varying => unknown(NAME_LENGTH),
         }

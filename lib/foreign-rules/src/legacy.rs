@@ -14,7 +14,7 @@ mod socket;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::AsFd;
 use std::sync::Arc;
 
 use netlink::netfilter::{NFPROTO_IPV4, NFPROTO_IPV6};
@@ -74,19 +74,6 @@ pub(super) fn tables(is_wanted: impl Fn(&str) -> bool) -> Result<Vec<LegacyTable
         tables.extend(layout.tables(&is_wanted)?);
     }
     Ok(tables)
-}
-
-/// The `struct ipt_getinfo` of each family's table with this name, if it exists. That structure has
-/// the sizes of the table and of its base chains, and is cheap to read even for a large table.
-pub(super) fn table_sizes(name: &str) -> Result<Vec<Vec<u8>>> {
-    let mut sizes = Vec::new();
-    for layout in &LAYOUTS {
-        if layout.table_names()?.iter().any(|table| table == name) {
-            let (_, info) = layout.info(name).map_err(layout.failure(name))?;
-            sizes.push(info);
-        }
-    }
-    Ok(sizes)
 }
 
 /// A table of iptables-legacy, which the kernel evaluates in addition to nftables, and which
@@ -229,16 +216,13 @@ impl Layout {
 
     /// Reads and parses a table that exists.
     fn table(&self, name: &str) -> Result<LegacyTable> {
-        let raw = self.read_with_retry(name).map_err(self.failure(name))?;
+        let failure = |errno: Errno| {
+            Error::io(format!("read the table {name} of {}", self.program))(errno.into())
+        };
+        let raw = self.read_with_retry(name).map_err(failure)?;
         // Report a malformed table as `EBADMSG`.
         self.parse(name, &raw.info, &raw.entries)
-            .ok_or_else(|| self.failure(name)(Errno::EBADMSG))
-    }
-
-    /// Returns a function that describes a failure to read `table`.
-    fn failure(&self, table: &str) -> impl FnOnce(Errno) -> Error {
-        let doing = format!("read the table {table} of {}", self.program);
-        |errno| Error::io(doing)(errno.into())
+            .ok_or_else(|| failure(Errno::EBADMSG))
     }
 
     fn read_with_retry(&self, table: &str) -> nix::Result<RawTable> {
@@ -252,19 +236,13 @@ impl Layout {
         Err(Errno::EAGAIN)
     }
 
-    /// Opens a socket, and asks the kernel for a table's `struct ipt_getinfo`.
-    fn info(&self, table: &str) -> nix::Result<(OwnedFd, Vec<u8>)> {
+    /// Asks the kernel for the size of a table, and then for its entries.
+    fn read(&self, table: &str) -> nix::Result<RawTable> {
         let flags = SockFlag::SOCK_CLOEXEC;
         let socket = nix::sys::socket::socket(self.domain, SockType::Datagram, flags, None)?;
         let mut info = table.as_bytes().to_vec();
         info.resize(INFO_LENGTH, 0);
         get_option(socket.as_fd(), self.level, GET_INFO, &mut info)?;
-        Ok((socket, info))
-    }
-
-    /// Asks the kernel for the size of a table, and then for its entries.
-    fn read(&self, table: &str) -> nix::Result<RawTable> {
-        let (socket, info) = self.info(table)?;
         let size = u32_at(&info, SIZE_OFFSET).ok_or(Errno::EBADMSG)?;
         // `struct ipt_get_entries`: the name and the size, followed by room for the entries.
         let mut buffer = info[..NAME_LENGTH].to_vec();
@@ -294,6 +272,7 @@ impl Layout {
                 // -300 is `NF_IP_PRI_RAW`. All other tables run after connection tracking, so their
                 // exact priority does not matter here.
                 priority: if table == "raw" { -300 } else { 0 },
+                is_nat: table == "nat",
                 // The policy is set below, from the last entry of the chain.
                 drops: false,
                 devices: Vec::new(),

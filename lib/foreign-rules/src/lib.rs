@@ -2,6 +2,8 @@
 //! (including iptables-nft) and iptables-legacy.
 //!
 //! - `per_packet`: Does a rule need to see every packet? See [`Ruleset::packet_rule`].
+//! - `pod_traffic`: May any packet between pods skip the rules, or the bridge? See
+//!   [`Ruleset::pair_rule`], [`Ruleset::bridge_rule`].
 //! - `refusal`: Does a chain refuse a new connection? See [`refusing_chains`],
 //!   [`LegacyTable::refusal`].
 //! - `nat`: Where does NAT send connections? See [`nat_rules`], [`LegacyTable::nat_rules`].
@@ -41,6 +43,7 @@ mod nat;
 mod nftables;
 mod packet_flow;
 mod per_packet;
+mod pod_traffic;
 mod port_forwards;
 mod refusal;
 mod sets;
@@ -53,13 +56,16 @@ use std::sync::Arc;
 use netlink::Result;
 use netlink::raw::{NETLINK_NETFILTER, Socket};
 
+use self::evaluate::ChainReader;
 pub use self::exemptions::{Exemption, nat_exemptions};
 pub use self::first_packet::FirstPacket;
 pub use self::legacy::{LegacyTable, has_legacy_ebtables};
 pub use self::nat::{NatRule, nat_rules, reachable_chains};
 pub use self::nftables::has_owner_rule;
 use self::packet_flow::BaseChain;
-pub use self::packet_flow::{Interface, NOTICE_PRIORITY, PacketFlow, Role, Scope};
+pub use self::packet_flow::{Interface, PacketFlow, Role};
+use self::per_packet::{Findings, Question};
+pub use self::pod_traffic::{FORGIVING_PRIORITY, PodTraffic};
 pub use self::port_forwards::{PortForward, port_forwards};
 pub use self::refusal::{ChainRefusal, FilterHook, RefusingChain, RulePosition, refusing_chains};
 use self::sets::StatefulSets;
@@ -89,9 +95,12 @@ pub enum Need {
     Counter,
     /// The rule looks up this set, whose elements have limits, quotas or counters.
     Elements(String),
-    /// The rule may drop or reject the packets with which the fast path updates conntrack
-    /// ([`Role::Notice`]).
+    /// The rule may drop or reject packets that must pass.
     Refusal,
+    /// The rule may translate an address to a pod's.
+    Translation,
+    /// The rule matches on the bridge port.
+    Port,
 }
 
 impl fmt::Display for PacketRule {
@@ -108,7 +117,9 @@ impl fmt::Display for PacketRule {
                 to,
                 "uses the set {set:?}, whose elements limit or count packets"
             ),
-            Need::Refusal => to.write_str("may drop the packets that update conntrack"),
+            Need::Refusal => to.write_str("may drop or reject packets"),
+            Need::Translation => to.write_str("may translate an address to a pod's"),
+            Need::Port => to.write_str("matches on the bridge port"),
             Need::Counter => to.write_str("counts packets"),
         }
     }
@@ -127,12 +138,10 @@ pub struct Ruleset {
     sets: StatefulSets,
     /// Names of the `ct timeout` objects in all tables.
     timeout_policies: Vec<String>,
-    /// The `raw` tables of iptables-legacy. They are kept apart from the other tables in `legacy`,
-    /// so that they can be reread more often.
-    legacy_raw: Vec<LegacyTable>,
-    /// The sizes of those tables, from just before they were read.
-    legacy_raw_sizes: Vec<Vec<u8>>,
     legacy: Vec<LegacyTable>,
+    /// Whether `legacy` includes the `nat` tables. Only [`Self::pair_rule`] needs them, and
+    /// kube-proxy makes them large.
+    has_legacy_nat: bool,
 }
 
 impl Ruleset {
@@ -149,9 +158,8 @@ impl Ruleset {
             chains: HashMap::new(),
             sets: StatefulSets::default(),
             timeout_policies: Vec::new(),
-            legacy_raw: Vec::new(),
-            legacy_raw_sizes: Vec::new(),
             legacy: Vec::new(),
+            has_legacy_nat: false,
         })
     }
 
@@ -168,32 +176,13 @@ impl Ruleset {
     }
 
     /// Reads iptables-legacy and ipset, which send no change notifications. Returns whether
-    /// anything changed since the last read.
+    /// anything changed since the last read. The `nat` tables count once [`Self::pair_rule`] has
+    /// been used.
     pub fn read_legacy(&mut self) -> Result<bool> {
-        // Skip `nat`, whose rules see only the first packet of a connection. `raw` is read
-        // separately below.
-        let tables = legacy::tables(|name| !matches!(name, "nat" | "raw"))?;
+        let tables = legacy::tables(|name| name != "nat" || self.has_legacy_nat)?;
         let has_ipset_changed = self.sets.refresh_ipset(&mut self.socket)?;
-        let has_changed = self.read_legacy_raw()? || has_ipset_changed || tables != self.legacy;
+        let has_changed = has_ipset_changed || tables != self.legacy;
         self.legacy = tables;
-        Ok(has_changed)
-    }
-
-    /// Like [`Self::read_legacy`], but reads only the `raw` tables, and only if their sizes have
-    /// changed. So the call is usually cheap, but misses a rule that replaces one of the same size.
-    pub fn read_resized_legacy_raw(&mut self) -> Result<bool> {
-        if legacy::table_sizes("raw")? == self.legacy_raw_sizes {
-            return Ok(false);
-        }
-        self.read_legacy_raw()
-    }
-
-    fn read_legacy_raw(&mut self) -> Result<bool> {
-        let sizes = legacy::table_sizes("raw")?;
-        let tables = legacy::tables(|name| name == "raw")?;
-        let has_changed = tables != self.legacy_raw;
-        self.legacy_raw = tables;
-        self.legacy_raw_sizes = sizes;
         Ok(has_changed)
     }
 
@@ -209,15 +198,45 @@ impl Ruleset {
     /// # Errors
     /// If a chain cannot be read.
     pub fn packet_rule(&mut self, flow: &PacketFlow<'_>) -> Result<Option<PacketRule>> {
-        if let Some(found) = self.packet_rule_of_nftables(flow)? {
-            return Ok(Some(found));
-        }
-        self.packet_rule_of_legacy(flow)
+        self.first_rule(|base, read| {
+            // NAT chains see only the first packet of a connection.
+            let views = flow.views(base).into_iter().filter(|_| !base.is_nat);
+            per_packet::evaluate(base, views, Question::NeedsEachPacket, read)
+        })
     }
 
-    /// The nftables half of [`Self::packet_rule`]. Reads and caches the chains that the packets
-    /// reach.
-    fn packet_rule_of_nftables(&mut self, flow: &PacketFlow<'_>) -> Result<Option<PacketRule>> {
+    /// Finds the first rule or policy that may do anything to a packet of `traffic` except accept
+    /// it, or whose NAT may make the replies of another connection look like `traffic`.
+    ///
+    /// # Errors
+    /// If a chain cannot be read.
+    pub fn pair_rule(&mut self, traffic: &PodTraffic<'_>) -> Result<Option<PacketRule>> {
+        if !self.has_legacy_nat {
+            self.legacy = legacy::tables(|_| true)?;
+            self.has_legacy_nat = true;
+        }
+        self.first_rule(|base, read| traffic.evaluate(base, read))
+    }
+
+    /// Finds the first rule or policy for which it matters whether a pod's TCP or UDP frame for the
+    /// gateway crosses the bridge, or is redirected to the bridge device.
+    ///
+    /// To stay cheap on a busy Kubernetes node, this misses a `physdev` match in or below
+    /// kube-proxy's chains for Services, and, until [`Self::pair_rule`] is used, in the `nat`
+    /// tables of iptables-legacy.
+    ///
+    /// # Errors
+    /// If a chain cannot be read.
+    pub fn bridge_rule(&mut self) -> Result<Option<PacketRule>> {
+        self.first_rule(pod_traffic::evaluate_bridge)
+    }
+
+    /// Calls `evaluate` for each base chain, until it finds a rule. Reads and caches the nftables
+    /// chains that it asks for.
+    fn first_rule(
+        &mut self,
+        evaluate: impl Fn(&BaseChain, ChainReader<'_>) -> Result<Findings>,
+    ) -> Result<Option<PacketRule>> {
         for base in &self.base_chains {
             let mut read_chain = |chain: &str| {
                 let key = (base.family, base.table.clone(), chain.to_owned());
@@ -229,7 +248,7 @@ impl Ruleset {
                 self.chains.insert(key, Arc::clone(&rules));
                 Ok(rules)
             };
-            let findings = per_packet::evaluate(base, flow, &mut read_chain)?;
+            let findings = evaluate(base, &mut read_chain)?;
             // `first_rule` also considers the sets that the packets reach, whose elements may limit
             // or count them.
             if let Some(mut found) = self.sets.first_rule(&mut self.socket, base, findings)? {
@@ -238,15 +257,10 @@ impl Ruleset {
                 return Ok(Some(found));
             }
         }
-        Ok(None)
-    }
-
-    /// The iptables-legacy half of [`Self::packet_rule`].
-    fn packet_rule_of_legacy(&mut self, flow: &PacketFlow<'_>) -> Result<Option<PacketRule>> {
-        for table in self.legacy_raw.iter().chain(&self.legacy) {
+        for table in &self.legacy {
             let mut read_chain = |chain: &str| Ok(table.rules(chain));
             for base in &table.base_chains {
-                let findings = per_packet::evaluate(base, flow, &mut read_chain)?;
+                let findings = evaluate(base, &mut read_chain)?;
                 if let Some(mut found) = self.sets.first_rule(&mut self.socket, base, findings)? {
                     found.chain = format!("{} ({} -t {})", found.chain, table.program, base.table);
                     return Ok(Some(found));

@@ -79,7 +79,10 @@ impl NatRule {
         for step in rule {
             match step {
                 Step::Comment(text) => summary.comment.clone_from(text),
-                Step::Load(_, Field::InputIndex | Field::InputName | Field::Origin) => {
+                Step::Load(
+                    _,
+                    Field::InputIndex | Field::InputName | Field::Origin | Field::Port,
+                ) => {
                     summary.depends_on_source = true;
                 }
                 Step::Load(_, Field::Header(Header::Network, offset, _))

@@ -7,6 +7,7 @@
 //! A field that is not modelled becomes `Field::Constant` or `Field::Varying`.
 
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 
 use netlink::Result;
 use netlink::netfilter::{
@@ -34,7 +35,7 @@ use netlink_packet_core::DefaultNla;
 use super::evaluate::REGISTERS_LENGTH;
 use super::extension;
 use super::harmless::{is_harmless, is_harmless_in_element};
-use super::packet_flow::{BaseChain, PREROUTING};
+use super::packet_flow::BaseChain;
 use super::steps::{DecodedRule, Field, Header, Register, SetId, Step, Verdict};
 
 /// The name prefix that `nft` gives to anonymous sets, whose elements cannot change.
@@ -48,8 +49,10 @@ const VERDICT_REGISTER: Register = 0;
 /// An element of a set or map.
 #[derive(Clone)]
 pub(crate) struct SetElement {
-    /// The key; `None` for the end of an interval, a whole interval, or a default.
+    /// The key; `None` for a default, or for the intervals of a concatenation.
     key: Option<Vec<u8>>,
+    /// Whether the element only marks the first key after an interval.
+    is_end: bool,
     /// The value in a verdict map.
     verdict: Option<Verdict>,
     /// The value in any other map.
@@ -71,8 +74,7 @@ pub(super) fn family_name(family: u8) -> &'static str {
     }
 }
 
-/// Lists the base chains of all families, except NAT chains, which see only a connection's first
-/// packet.
+/// Lists the base chains of all families.
 pub(super) fn base_chains(socket: &mut Socket) -> Result<Vec<BaseChain>> {
     let query = query(NFPROTO_UNSPEC, &[]);
     socket.dump(GET_CHAIN, &query, "chains", |_, payload| {
@@ -80,27 +82,8 @@ pub(super) fn base_chains(socket: &mut Socket) -> Result<Vec<BaseChain>> {
     })
 }
 
-/// The NAT chains of all families at the prerouting hook that run after `priority`.
-pub(super) fn prerouting_nat_chains(socket: &mut Socket, priority: i32) -> Result<Vec<BaseChain>> {
-    let query = query(NFPROTO_UNSPEC, &[]);
-    socket.dump(GET_CHAIN, &query, "chains", |_, payload| {
-        let is_wanted = |base: &BaseChain| base.hook == PREROUTING && base.priority > priority;
-        Ok(parse_base_chain(payload).filter(|base| is_nat_chain(payload) && is_wanted(base)))
-    })
-}
-
-/// Parses a base chain; `None` for a regular chain, and for a NAT chain, which sees only the first
-/// packet of a connection.
+/// Parses a base chain; `None` for a regular chain, which has no hook.
 pub(crate) fn parse_chain(payload: &[u8]) -> Option<BaseChain> {
-    parse_base_chain(payload).filter(|_| !is_nat_chain(payload))
-}
-
-fn is_nat_chain(payload: &[u8]) -> bool {
-    Attributes(body(payload)).text(NFTA_CHAIN_TYPE) == "nat"
-}
-
-/// `None` for a regular chain, which has no hook.
-fn parse_base_chain(payload: &[u8]) -> Option<BaseChain> {
     const NFTA_CHAIN_TABLE: u16 = 1;
     const NFTA_HOOK_HOOKNUM: u16 = 1;
     const NFTA_HOOK_PRIORITY: u16 = 2;
@@ -118,6 +101,7 @@ fn parse_base_chain(payload: &[u8]) -> Option<BaseChain> {
         name: chain.text(NFTA_CHAIN_NAME),
         hook: hook.number(NFTA_HOOK_HOOKNUM)?,
         priority: hook.number(NFTA_HOOK_PRIORITY).unwrap_or(0).cast_signed(),
+        is_nat: chain.text(NFTA_CHAIN_TYPE) == "nat",
         drops: chain.number(NFTA_CHAIN_POLICY) == Some(NF_DROP),
         devices: devices.map(|name| text(name.0)).collect(),
     })
@@ -248,11 +232,13 @@ pub(crate) fn parse_elements(payload: &[u8]) -> Vec<SetElement> {
 }
 
 fn parse_element(element: Attributes<'_>) -> SetElement {
-    // A flag marks the end of an interval or a default.
-    let has_flags = element.number(NFTA_SET_ELEM_FLAGS).unwrap_or(0) != 0;
-    let is_single_value = !has_flags && element.get(NFTA_SET_ELEM_KEY_END).is_none();
+    const NFT_SET_ELEM_INTERVAL_END: u32 = 1;
+    let flags = element.number(NFTA_SET_ELEM_FLAGS).unwrap_or(0);
+    let has_key =
+        flags <= NFT_SET_ELEM_INTERVAL_END && element.get(NFTA_SET_ELEM_KEY_END).is_none();
     SetElement {
-        key: is_single_value.then(|| element.value(NFTA_SET_ELEM_KEY)),
+        key: has_key.then(|| element.value(NFTA_SET_ELEM_KEY)),
+        is_end: flags == NFT_SET_ELEM_INTERVAL_END,
         verdict: verdict(element.nested(NFTA_SET_ELEM_DATA)),
         value: element.value(NFTA_SET_ELEM_DATA),
     }
@@ -274,6 +260,9 @@ pub(crate) fn parse_rule(payload: &[u8], read_elements: ElementReader<'_>) -> Re
     for (_, expression) in attributes.nested(NFTA_RULE_EXPRESSIONS).all() {
         let name = expression.text(NFTA_EXPR_NAME);
         let data = expression.nested(NFTA_EXPR_DATA);
+        if name == "nat" && data.get(NFTA_NAT_REG_ADDR_MIN).is_some() {
+            rule.push(Step::NewAddress(constant_addresses(&rule, data)));
+        }
         match name.as_str() {
             "match" | "target" => {
                 let extension_name = data.text(NFTA_MATCH_NAME);
@@ -315,18 +304,32 @@ pub(crate) fn parse_rule(payload: &[u8], read_elements: ElementReader<'_>) -> Re
 /// The destination of a `nat` expression, if the `earlier` steps loaded constants for its address
 /// and port.
 fn constant_destination(earlier: &[Step], nat: Attributes<'_>) -> Option<SocketAddr> {
-    let constant_in = |register: Register| {
-        earlier.iter().rev().find_map(|step| match step {
-            Step::Load(to, Field::Value(bytes)) if *to == register => Some(bytes),
-            _ => None,
-        })
-    };
-    let address = constant_in(nat.register(NFTA_NAT_REG_ADDR_MIN)?)?;
-    let port = constant_in(nat.register(NFTA_NAT_REG_PROTO_MIN)?)?;
+    let address = constant_in(earlier, nat.register(NFTA_NAT_REG_ADDR_MIN)?)?;
+    let port = constant_in(earlier, nat.register(NFTA_NAT_REG_PROTO_MIN)?)?;
     Some(SocketAddr::new(
         ip(address)?,
         u16::from_be_bytes(*port.first_chunk()?),
     ))
+}
+
+/// The addresses of a `nat` expression, if the `earlier` steps loaded constants for them.
+fn constant_addresses(earlier: &[Step], nat: Attributes<'_>) -> Option<RangeInclusive<Vec<u8>>> {
+    const NFTA_NAT_REG_ADDR_MAX: u16 = 4;
+    let address = |kind| constant_in(earlier, nat.register(kind)?).cloned();
+    Some(address(NFTA_NAT_REG_ADDR_MIN)?..=address(NFTA_NAT_REG_ADDR_MAX)?)
+}
+
+/// The constant that the `earlier` steps leave in a register. `nft` loads the constants of a
+/// statement right before it, so any other step may have overwritten the register.
+fn constant_in(earlier: &[Step], register: Register) -> Option<&Vec<u8>> {
+    for step in earlier.iter().rev() {
+        match step {
+            Step::Load(to, Field::Value(bytes)) if *to == register => return Some(bytes),
+            Step::Load(_, Field::Value(_)) | Step::NewAddress(_) => {}
+            _ => break,
+        }
+    }
+    None
 }
 
 /// Reads a map element's value as a destination: an address followed by a port padded to four
@@ -367,33 +370,58 @@ fn lookup_step(
 
 /// Translates a lookup of the `key` register in a verdict map with these elements.
 fn dispatch_step(key: Register, elements: Vec<SetElement>) -> Step {
-    // The start of an interval looks just like a single value, so if the map has any interval,
-    // treat all keys as unknown.
-    let has_intervals = elements.iter().any(|element| element.key.is_none());
-    let mut cases = Vec::new();
-    for element in elements {
-        if let Some(verdict) = element.verdict {
-            let value = if has_intervals { None } else { element.key };
-            cases.push((value, verdict));
-        }
-    }
-    Step::Dispatch(key, cases)
+    let cases = with_keys(elements).into_iter();
+    let cases = cases.filter_map(|(keys, element)| Some((keys, element.verdict?)));
+    Step::Dispatch(key, cases.collect())
 }
 
-/// Translates a lookup in a set whose elements cannot change. Intervals are not evaluated.
+/// Translates a lookup in a set whose elements cannot change.
 fn membership_step(register: Register, elements: Vec<SetElement>, is_inverted: bool) -> Step {
-    let mut ranges = Vec::new();
-    for element in elements {
-        let Some(value) = element.key else {
-            return Step::Test(register);
-        };
-        ranges.push(value.clone()..=value);
-    }
-    Step::Compare {
+    let ranges: Option<_> = with_keys(elements)
+        .into_iter()
+        .map(|(keys, _)| keys)
+        .collect();
+    ranges.map_or(Step::Test(register), |ranges| Step::Compare {
         register,
         ranges,
         is_inverted,
+    })
+}
+
+/// Pairs each element with the keys that it matches, if they are known. The start of an interval
+/// looks just like a single value. It extends to the next element, which usually is its end marker.
+fn with_keys(mut elements: Vec<SetElement>) -> Vec<(Option<RangeInclusive<Vec<u8>>>, SetElement)> {
+    let has_intervals = elements.iter().any(|element| element.is_end);
+    elements.sort_by_cached_key(|element| (element.key.clone(), !element.is_end));
+    let mut paired = Vec::new();
+    let mut elements = elements.into_iter().peekable();
+    while let Some(element) = elements.next() {
+        let next = elements.peek().and_then(|next| next.key.as_deref());
+        let keys = element.key.clone().map(|first| {
+            let last = match next {
+                _ if !has_intervals => first.clone(),
+                Some(next) => predecessor(next),
+                None => vec![0xff; first.len()],
+            };
+            first..=last
+        });
+        if !element.is_end {
+            paired.push((keys, element));
+        }
     }
+    paired
+}
+
+/// Subtracts one from a big-endian number.
+fn predecessor(number: &[u8]) -> Vec<u8> {
+    let mut bytes = number.to_vec();
+    for byte in bytes.iter_mut().rev() {
+        *byte = byte.wrapping_sub(1);
+        if *byte != 0xff {
+            break;
+        }
+    }
+    bytes
 }
 
 /// Translates an expression that needs no set; `None` if it is unknown or has an effect.
@@ -501,8 +529,9 @@ fn connection_step(data: Attributes<'_>) -> Option<Step> {
         NFT_CT_STATE => Field::State,
         NFT_CT_DIRECTION => Field::Direction,
         NFT_CT_STATUS => Field::Status,
+        NFT_CT_MARK => Field::ConnectionMark,
         NFT_CT_EXPIRATION | NFT_CT_PKTS | NFT_CT_BYTES | NFT_CT_AVGPKT => Field::Varying,
-        _ => Field::PerConnection,
+        _ => Field::Constant,
     };
     Some(Step::Load(data.register(NFTA_CT_DREG)?, field))
 }
@@ -567,10 +596,22 @@ fn derivation_step(data: Attributes<'_>) -> Option<Step> {
 
 /// Translates `fib`, which looks up the route to the source or the destination.
 fn route_step(data: Attributes<'_>) -> Option<Step> {
-    let is_of_source = data.number(NFTA_FIB_FLAGS).unwrap_or(0) & NFTA_FIB_F_SADDR != 0;
-    // Both results are unknown and equal for all packets. `Origin` also records that the rule
-    // depends on the source.
-    let field = if is_of_source {
+    const NFTA_FIB_RESULT: u16 = 2;
+    const NFT_FIB_RESULT_ADDRTYPE: u32 = 3;
+    const NFTA_FIB_F_DADDR: u32 = 1 << 1;
+    const NFTA_FIB_F_OIF: u32 = 1 << 4;
+    const NFTA_FIB_F_PRESENT: u32 = 1 << 5;
+    const RTN_UNICAST: u32 = 1;
+    let flags = data.number(NFTA_FIB_FLAGS).unwrap_or(0);
+    let is_type = data.number(NFTA_FIB_RESULT) == Some(NFT_FIB_RESULT_ADDRTYPE);
+    let is_of_source = flags & NFTA_FIB_F_SADDR != 0;
+    let tests_presence = flags & (NFTA_FIB_F_PRESENT | NFTA_FIB_F_OIF) == NFTA_FIB_F_PRESENT;
+    let field = if is_type && flags == NFTA_FIB_F_DADDR {
+        Field::BetweenPods(RTN_UNICAST)
+    } else if is_of_source && tests_presence && !is_type {
+        // The reverse path check, which packets between pods pass.
+        Field::BetweenPods(1)
+    } else if is_of_source {
         Field::Origin
     } else {
         Field::Constant

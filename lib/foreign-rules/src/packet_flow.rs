@@ -21,16 +21,13 @@ pub(super) const PREROUTING: u32 = 0;
 pub(super) const INPUT: u32 = 1;
 pub(super) const FORWARD: u32 = 2;
 const OUTPUT: u32 = 3;
-const POSTROUTING: u32 = 4;
-const INET_INGRESS: u32 = 5;
-const INGRESS: u32 = 0;
+pub(super) const POSTROUTING: u32 = 4;
+pub(super) const INET_INGRESS: u32 = 5;
+pub(super) const INGRESS: u32 = 0;
 const EGRESS: u32 = 1;
-/// The priority of the chain that drops [`Role::Notice`] packets. The chain runs right after
-/// conntrack (`NF_IP_PRI_CONNTRACK`).
-pub const NOTICE_PRIORITY: i32 = -199;
 /// `XT_CONNTRACK_STATE_SNAT` and `XT_CONNTRACK_STATE_DNAT`; `XT_CONNTRACK_STATE_UNTRACKED`.
 const IPTABLES_NAT: u32 = 0b11 << 6;
-const IPTABLES_UNTRACKED: u32 = 1 << 8;
+pub(super) const IPTABLES_UNTRACKED: u32 = 1 << 8;
 /// `IFNAMSIZ`, and the size of a register.
 pub(super) const NAME_LENGTH: usize = 16;
 
@@ -38,7 +35,7 @@ pub(super) const NAME_LENGTH: usize = 16;
 /// bridge port, or the outer packets of a tunnel.
 ///
 /// The packets have no IP options, are not fragments, and share the same DSCP, hop limit, mark and
-/// priority. TCP packets have ACK set and URG clear. Their other flags depend on the [`Scope`].
+/// priority. TCP packets have ACK set, and SYN, FIN, RST and URG clear.
 #[derive(Clone, Copy, Debug)]
 pub struct PacketFlow<'a> {
     /// The IP protocol number: TCP or UDP.
@@ -48,7 +45,6 @@ pub struct PacketFlow<'a> {
     /// Whether this is the reply direction of the connection.
     pub is_reply: bool,
     pub role: Role,
-    pub scope: Scope,
     /// The link on which the packets arrive.
     pub from: &'a Interface,
     /// The link on which the packets leave.
@@ -69,20 +65,6 @@ pub enum Role {
     Tunnel,
     /// The bridge forwards the packets, and neither the IP hooks nor conntrack see them.
     Bridged,
-    /// The packets are *notices*: TCP segments that the fast path generates to update conntrack.
-    /// They arrive on the link `from`, which is the bridge device or the loopback interface. Heddle
-    /// drops them right after conntrack, so a rule that refuses them earlier prevents the update.
-    Notice,
-}
-
-/// Which packets a flow consists of.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Scope {
-    /// The packets of one connection, except those with SYN, FIN or RST.
-    Connection,
-    /// The packets of all TCP connections from one client address to one server address and port.
-    /// The client's SYN is included only with [`Role::Bridged`].
-    Pair,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -93,8 +75,22 @@ pub struct Interface {
     pub is_port: bool,
 }
 
-/// A chain that the kernel calls for each packet. NAT chains see only the first one of a
-/// connection.
+impl Interface {
+    /// Stands for the link of any pod. Only the start of its name is known.
+    pub(super) fn any_pod_link() -> Self {
+        Self {
+            index: 0,
+            name: "veth".to_owned(),
+            is_port: true,
+        }
+    }
+
+    pub(super) fn is_any_pod_link(&self) -> bool {
+        self.is_port && self.index == 0
+    }
+}
+
+/// A chain that the kernel calls at a hook.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct BaseChain {
     /// The family of the table (`NFPROTO_…`).
@@ -104,6 +100,8 @@ pub(crate) struct BaseChain {
     /// The number of the hook, whose meaning depends on the family.
     pub hook: u32,
     pub priority: i32,
+    /// Whether this is a NAT chain, which sees only the first packet of a connection.
+    pub is_nat: bool,
     /// Whether the policy is `drop`.
     pub drops: bool,
     /// For per-device hooks: the link names or name prefixes.
@@ -113,10 +111,10 @@ pub(crate) struct BaseChain {
 /// A flow as a chain sees it.
 #[derive(Clone, Copy)]
 pub(super) struct View<'a> {
-    flow: &'a PacketFlow<'a>,
+    pub flow: &'a PacketFlow<'a>,
     /// The input and output interfaces at the chain's hook; `None` if the hook has none.
-    input: Option<&'a Interface>,
-    output: Option<&'a Interface>,
+    pub input: Option<&'a Interface>,
+    pub output: Option<&'a Interface>,
 }
 
 impl<'a> PacketFlow<'a> {
@@ -144,19 +142,19 @@ impl<'a> PacketFlow<'a> {
         let routed_to = self.routed_link(to);
         // A chain's device is a name or a prefix. We treat all as prefixes, which at worst adds an
         // extra view.
-        let is_hooked =
-            |link: &&Interface| chain.devices.iter().any(|name| link.name.starts_with(name));
-        if self.role == Role::Notice {
-            let is_passed = match (chain.family, chain.hook) {
-                (_, PREROUTING) if is_ip_chain => chain.priority <= NOTICE_PRIORITY,
-                (NFPROTO_INET, INET_INGRESS) | (NFPROTO_NETDEV, INGRESS) => is_hooked(&self.from),
-                _ => false,
-            };
-            return Vec::from_iter(is_passed.then(|| view(Some(self.from), None)));
-        }
+        let is_hooked = |link: &&Interface| {
+            let is_pod_link = |name: &str| link.is_any_pod_link() && name.starts_with(&link.name);
+            let mut devices = chain.devices.iter();
+            devices.any(|name| link.name.starts_with(name) || is_pod_link(name))
+        };
         let is_ip_chain = is_ip_chain && self.role != Role::Bridged;
         match (chain.family, chain.hook) {
             (_, PREROUTING) if is_ip_chain => vec![view(Some(routed_from), None)],
+            // br_netfilter calls this hook without an input interface.
+            (_, POSTROUTING) if is_ip_chain && from.is_port && to.is_port => {
+                let inputs = [Some(routed_from), None];
+                inputs.map(|input| view(input, Some(routed_to))).into()
+            }
             (_, FORWARD | POSTROUTING) if is_ip_chain => {
                 vec![view(Some(routed_from), Some(routed_to))]
             }
@@ -274,33 +272,16 @@ impl<'a> PacketFlow<'a> {
     fn transport_header(&self) -> Vec<Byte> {
         const ACK: u8 = 0x10;
         const CWR_ECE_PSH: u8 = 0xc8;
-        const FIN_RST: u8 = 0x05;
-        const SYN: u8 = 0x02;
-        let port = |port: u16, is_varying: bool| {
-            if is_varying {
-                vec![Byte::VARYING; 2]
-            } else {
-                known(&port.to_be_bytes())
-            }
-        };
-        let is_pair = self.scope == Scope::Pair;
         // A tunnel derives its source port from each inner packet.
-        let has_any_source_port = self.role == Role::Tunnel || (is_pair && !self.is_reply);
-        let mut bytes = port(self.packets.source_port, has_any_source_port);
-        bytes.extend(port(
-            self.packets.destination_port,
-            is_pair && self.is_reply,
-        ));
+        let mut bytes = match self.role {
+            Role::Tunnel => vec![Byte::VARYING; 2],
+            _ => known(&self.packets.source_port.to_be_bytes()),
+        };
+        bytes.extend(known(&self.packets.destination_port.to_be_bytes()));
         if self.protocol == TCP {
             // The sequence number, the acknowledgement number and the data offset.
             bytes.extend([Byte::VARYING; 9]);
-            let varying_flags = match self.scope {
-                Scope::Connection => CWR_ECE_PSH,
-                Scope::Pair if self.is_reply => CWR_ECE_PSH | FIN_RST | SYN,
-                Scope::Pair if self.role == Role::Bridged => CWR_ECE_PSH | FIN_RST | SYN | ACK,
-                Scope::Pair => CWR_ECE_PSH | FIN_RST,
-            };
-            bytes.push(Byte::known(ACK & !varying_flags).with_varying(varying_flags));
+            bytes.push(Byte::known(ACK).with_varying(CWR_ECE_PSH));
         }
         bytes
     }
@@ -316,24 +297,7 @@ impl<'a> PacketFlow<'a> {
         }
         // The known bits outside `ALWAYS_SET` are 0. The NAT bits are only known if there is no
         // translation.
-        let mut bytes = partly_known(ALWAYS_SET, !known_bits);
-        if self.scope == Scope::Pair {
-            // `IPS_ASSURED` gets set during the handshake, so it varies between the packets.
-            const IPS_ASSURED: u32 = 1 << 2;
-            for (byte, assured) in bytes.iter_mut().zip(IPS_ASSURED.to_ne_bytes()) {
-                *byte = byte.with_varying(assured);
-            }
-        }
-        bytes
-    }
-}
-
-impl View<'_> {
-    /// Whether the fast path is unusable if a rule refuses these packets. This is true only for
-    /// notices. Real packets need no such check, because the fast path forwards them only after the
-    /// firewall has accepted similar packets.
-    pub(super) fn must_pass(&self) -> bool {
-        self.flow.role == Role::Notice
+        partly_known(ALWAYS_SET, !known_bits)
     }
 }
 
@@ -367,10 +331,9 @@ impl Packets for View<'_> {
             {
                 self.load(&Field::Constant)
             }
-            // Bridged packets have no conntrack entry, and a notice has none until it reaches
-            // conntrack.
+            // Bridged packets have no conntrack entry.
             Field::State | Field::IptablesState | Field::Direction | Field::Status
-                if matches!(role, Role::Bridged | Role::Notice) =>
+                if role == Role::Bridged =>
             {
                 self.load(&Field::Constant)
             }
@@ -391,13 +354,15 @@ impl Packets for View<'_> {
             },
             Field::Direction => known(&[self.flow.is_reply.into()]),
             Field::Status => self.flow.status(),
-            Field::PerConnection => match self.flow.scope {
-                Scope::Connection => self.load(&Field::Constant),
-                Scope::Pair => self.load(&Field::Varying),
-            },
             // `NAME_LENGTH` is also the size of a register, which is enough for any of these
             // fields.
-            Field::Mark | Field::Origin | Field::IsLocal | Field::Constant => {
+            Field::Mark
+            | Field::ConnectionMark
+            | Field::Origin
+            | Field::Port
+            | Field::BetweenPods(_)
+            | Field::IsLocal
+            | Field::Constant => {
                 vec![Byte::CONSTANT; NAME_LENGTH]
             }
             Field::Varying => vec![Byte::VARYING; NAME_LENGTH],
@@ -407,7 +372,7 @@ impl Packets for View<'_> {
 
 /// The bytes of `value` in host byte order, with `unknown_bits` marked as unknown but the same in
 /// all packets.
-fn partly_known(value: u32, unknown_bits: u32) -> Vec<Byte> {
+pub(super) fn partly_known(value: u32, unknown_bits: u32) -> Vec<Byte> {
     let bytes = value
         .to_ne_bytes()
         .into_iter()

@@ -5,14 +5,16 @@
 //! shows what happens to the others. This module looks for the exceptions: rate limits, quotas,
 //! logging, counters, packet rewrites, and conditions that differ between packets. An unknown
 //! expression counts as an exception.
+//!
+//! The same walk answers the stricter [`Question`]s about all traffic between pods.
 
 use std::collections::HashMap;
 
 use netlink::Result;
 
 use super::bits::Truth;
-use super::evaluate::{ChainReader, Evaluator, MAX_DEPTH};
-use super::packet_flow::{BaseChain, PacketFlow, View};
+use super::evaluate::{ChainReader, Evaluator, MAX_DEPTH, Packets};
+use super::packet_flow::BaseChain;
 use super::steps::{DecodedRule, Field, IpHeader, SetId, Step, Verdict};
 use super::{Need, PacketRule};
 
@@ -20,7 +22,20 @@ use super::{Need, PacketRule};
 /// which only has a counter because iptables adds one to every rule.
 const CNI_CHAINS: [&str; 2] = ["CNI-FORWARD", "HEDDLE-FORWARD"];
 
+/// What makes a rule a finding.
+#[derive(Clone, Copy)]
+pub(super) enum Question<'a> {
+    /// It needs to see every packet of a connection. Refusing or marking all of them alike doesn't
+    /// count, because the fast path only forwards them after the slow path has forwarded one.
+    NeedsEachPacket,
+    /// It may do anything to a packet except accept it.
+    Acts,
+    /// A packet may reach one of its steps for which this function returns a need.
+    Reaches(&'a dyn Fn(&Step) -> Option<Need>),
+}
+
 /// The result of [`evaluate`].
+#[derive(Default)]
 pub(super) struct Findings {
     /// The set lookups that the packets can reach, in order, up to `rule`.
     pub lookups: Vec<SetLookup>,
@@ -35,18 +50,20 @@ pub(super) struct SetLookup {
     pub set: SetId,
 }
 
-/// Follows a flow's packets through the `base` chain and every chain that they can reach from
-/// it.
+/// Follows the packets of each view through the `base` chain and every chain that they can reach
+/// from it.
 pub(super) fn evaluate(
     base: &BaseChain,
-    flow: &PacketFlow<'_>,
+    views: impl IntoIterator<Item = impl Packets>,
+    question: Question<'_>,
     read: ChainReader<'_>,
 ) -> Result<Findings> {
     let mut lookups = Vec::new();
     let mut rule = None;
-    for view in flow.views(base) {
+    for view in views {
         let mut evaluation = Evaluation {
-            view,
+            view: &view,
+            question,
             read,
             visited: HashMap::new(),
             depth: 0,
@@ -54,11 +71,13 @@ pub(super) fn evaluate(
         };
         rule = match evaluation.visit_chain(&base.name)? {
             ChainOutcome::Found(found) => Some(found),
-            ChainOutcome::Returns if base.drops && view.must_pass() => Some(PacketRule {
-                chain: base.name.clone(),
-                position: 0,
-                need: Need::Refusal,
-            }),
+            ChainOutcome::Returns if base.drops && matches!(question, Question::Acts) => {
+                Some(PacketRule {
+                    chain: base.name.clone(),
+                    position: 0,
+                    need: Need::Refusal,
+                })
+            }
             ChainOutcome::Returns | ChainOutcome::Ends => continue,
         };
         break;
@@ -68,7 +87,8 @@ pub(super) fn evaluate(
 
 /// One pass of the packets through a base chain.
 struct Evaluation<'a> {
-    view: View<'a>,
+    view: &'a dyn Packets,
+    question: Question<'a>,
     read: ChainReader<'a>,
     /// Each chain is evaluated only once, which bounds the work by the number of rules.
     visited: HashMap<String, ChainOutcome>,
@@ -123,7 +143,11 @@ impl Evaluation<'_> {
                     set: set.clone(),
                 });
             };
-            let verdicts = match evaluate_rule(&view, rule, chain, &mut record_lookup) {
+            let verdicts = match self.question {
+                Question::Reaches(need_of) => search_rule(view, rule, need_of),
+                question => evaluate_rule(view, rule, chain, question, &mut record_lookup),
+            };
+            let verdicts = match verdicts {
                 Ok(verdicts) => verdicts,
                 Err(need) => return Ok(found(need)),
             };
@@ -132,7 +156,7 @@ impl Evaluation<'_> {
                 return Ok(found(Need::Effect("jump".into())));
             }
             for (truth, verdict) in verdicts {
-                if *verdict == Verdict::Refuse && view.must_pass() {
+                if *verdict == Verdict::Refuse && matches!(self.question, Question::Acts) {
                     return Ok(found(Need::Refusal));
                 }
                 let Some(outcome) = self.follow(verdict)? else {
@@ -172,15 +196,39 @@ impl Evaluation<'_> {
     }
 }
 
-/// Evaluates one rule of `chain` and returns its possible verdicts, each with how certain it is.
-/// `Err` is not a failure: it is the reason why the rule needs to see every packet. Calls
-/// `record_lookup` for each set that the packets reach.
+/// A rule's possible verdicts, each with how certain it is. `Err` is not a failure: it is the
+/// reason why the rule is a finding.
+type RuleOutcome<'a> = std::result::Result<Vec<(Truth, &'a Verdict)>, Need>;
+
+/// Evaluates one rule for [`Question::Reaches`].
+fn search_rule<'a>(
+    view: &'a dyn Packets,
+    rule: &'a DecodedRule,
+    need_of: &dyn Fn(&Step) -> Option<Need>,
+) -> RuleOutcome<'a> {
+    let mut evaluator = Evaluator::new(view);
+    for step in rule {
+        if let Some(need) = need_of(step).filter(|_| evaluator.truth != Truth::Never) {
+            return Err(need);
+        }
+        // An effect such as `limit` may end the rule, so the later verdicts are uncertain.
+        if matches!(step, Step::Effect(_)) {
+            evaluator.require(Truth::Varying);
+        }
+        evaluator.execute(step);
+    }
+    Ok(evaluator.verdicts)
+}
+
+/// Evaluates one rule of `chain`. Calls `record_lookup` for each set that the packets reach.
 fn evaluate_rule<'a>(
-    view: &'a View<'_>,
+    view: &'a dyn Packets,
     rule: &'a DecodedRule,
     chain: &str,
+    question: Question<'_>,
     record_lookup: &mut dyn FnMut(&SetId),
-) -> std::result::Result<Vec<(Truth, &'a Verdict)>, Need> {
+) -> RuleOutcome<'a> {
+    let is_one_connection = matches!(question, Question::NeedsEachPacket);
     let mut evaluator = Evaluator::new(view);
     // Whether the rule has a verdict or sets a mark.
     let mut has_statement = false;
@@ -191,6 +239,11 @@ fn evaluate_rule<'a>(
             [Step::Log, Step::Verdict(Verdict::Refuse)]
         );
         match step {
+            // Packets between pods have no mark, so saving or restoring it changes nothing.
+            Step::Assign(Some(from)) if !is_one_connection && evaluator.is_zero(*from) => {
+                has_statement = true;
+            }
+            Step::Assign(_) if !is_one_connection => return Err(Need::Effect("mark".into())),
             // The rule sets a mark or the priority, from a register or, with `None`, to a constant.
             // One packet shows the result unless the value or the earlier conditions differ between
             // packets.
@@ -229,7 +282,7 @@ fn evaluate_rule<'a>(
         }
     }
     let verdicts = evaluator.verdicts;
-    if verdicts.iter().any(|(truth, _)| *truth == Truth::Varying) {
+    if is_one_connection && verdicts.iter().any(|(truth, _)| *truth == Truth::Varying) {
         return Err(Need::Condition);
     }
     // Every iptables rule has a counter, so having one doesn't mean that anybody reads it. Instead,

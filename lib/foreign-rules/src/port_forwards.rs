@@ -10,6 +10,7 @@ use netlink::raw::ip;
 use super::legacy::LegacyTable;
 use super::nat::{NatRule, ip_family, reachable_chains};
 use super::nftables;
+use super::packet_flow::PREROUTING;
 use super::steps::{DecodedRule, Field, Header, IpHeader, Step};
 
 /// The iptables target and the nftables expression that redirect to the host itself.
@@ -39,8 +40,9 @@ pub fn port_forwards(
     is_skipped: impl Fn(&str) -> bool,
 ) -> Result<Vec<PortForward>> {
     let mut forwards = Vec::new();
-    for base in nftables::prerouting_nat_chains(nft.socket(), priority)? {
-        if is_skipped(&base.table) {
+    for base in nftables::base_chains(nft.socket())? {
+        let is_later_nat = base.is_nat && base.hook == PREROUTING && base.priority > priority;
+        if !is_later_nat || is_skipped(&base.table) {
             continue;
         }
         let rules = nftables::all_rules(nft.socket(), base.family, &base.table)?;

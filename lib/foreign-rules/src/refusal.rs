@@ -72,7 +72,9 @@ pub fn refusing_chains(
 ) -> Result<Vec<RefusingChain>> {
     let socket = nft.socket();
     let mut chains = nftables::base_chains(socket)?;
-    chains.retain(|base| base.hook == hook.number() && !base.table.starts_with(own_prefix));
+    chains.retain(|base| {
+        base.hook == hook.number() && !base.is_nat && !base.table.starts_with(own_prefix)
+    });
     let own_family = IpFamily::of(packet.source).choose(Family::Ipv4, Family::Ipv6);
     let mut found = Vec::new();
     for family in [own_family, Family::Inet] {

@@ -55,11 +55,14 @@ pub(crate) enum Step {
     Log,
     /// A statement that keeps state or acts on every packet, with its name.
     Effect(String),
+    /// The addresses to which the next step translates the source or the destination; `None` if
+    /// they are unknown.
+    NewAddress(Option<RangeInclusive<Vec<u8>>>),
     /// Destination NAT to one of these addresses.
     Translate(Vec<SocketAddr>),
     Verdict(Verdict),
-    /// A verdict map. An element without a key is an interval or a default.
-    Dispatch(Register, Vec<(Option<Vec<u8>>, Verdict)>),
+    /// A verdict map. An element without keys may match any key.
+    Dispatch(Register, Vec<(Option<RangeInclusive<Vec<u8>>>, Verdict)>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -94,14 +97,17 @@ pub(crate) enum Field {
     Status,
     /// `meta mark`.
     Mark,
-    /// A property of the source or of the input port, such as the type of the address. It is equal
-    /// for all packets of a direction.
+    /// `ct mark`.
+    ConnectionMark,
+    /// A property of the source, such as the type of its address. It is equal for all packets of a
+    /// direction.
     Origin,
+    /// The bridge ports that `physdev` sees. They are equal for all packets of a direction.
+    Port,
+    /// Like `Constant`, but known to have this value in packets between pods.
+    BetweenPods(u32),
     /// One byte: 1 if the destination is an address of the host.
     IsLocal,
-    /// Anything that is the same for all packets in one direction of a connection, but can differ
-    /// between two connections from one client to the same server port, such as `ct mark`.
-    PerConnection,
     /// Anything else that is the same for all packets of a direction.
     Constant,
     /// Anything that differs between the packets of a direction.

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use base::IpFamily;
 use foreign_rules::{
-    Interface, PacketFlow, PacketRule, Role, Ruleset, Scope, UDP, has_legacy_ebtables,
+    Interface, PacketFlow, PacketRule, Role, Ruleset, UDP, has_legacy_ebtables,
 };
 use itertools::Itertools;
 use netlink::conntrack::{Connection, Tracked};
@@ -411,7 +411,6 @@ impl ObstacleFinder {
                     packets,
                     is_reply: arriving != original,
                     role,
-                    scope: Scope::Connection,
                     from,
                     to,
                     bridge: &self.bridge,

@@ -6,7 +6,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use foreign_rules::{Interface, PacketFlow, PacketRule, Role, Ruleset, Scope, UDP};
+use foreign_rules::{Interface, PacketFlow, PacketRule, Role, Ruleset, UDP};
 use netlink::conntrack::Tuple;
 use netlink::{Handle, Link, ethtool, sysctl};
 use node_api::names::DEVICES;
@@ -181,7 +181,6 @@ fn check_rules(
             packets,
             is_reply: false,
             role: Role::Tunnel,
-            scope: Scope::Connection,
             from: device,
             to: device,
             bridge: device,
