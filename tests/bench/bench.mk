@@ -18,6 +18,7 @@ previous-dist: compiler
 # The benchmark starts its virtual machines itself, as root. The user must own the directory of their kernels, for `make test-kernels`.
 bench: kubernetes previous-dist ## Heddle beside its peers, into docs/develop/benchmarks (BENCH=pod,chain: prints only those, and with KEEP=1 stores them; BENCH=quick: 3 minutes)
 	-@scripts/unpack-deb.sh $(TOOLS) aardvark-dns /usr/lib/podman/aardvark-dns
+	-@scripts/unpack-deb.sh $(TOOLS) nginx /usr/sbin/nginx
 	-@$(CURRENT_DOCKER)
 	-@scripts/require.sh wg:wireguard-tools
 	-@$(MAKE) --no-print-directory kernel-deps

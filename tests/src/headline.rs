@@ -9,25 +9,32 @@ use crate::Result;
 const START: &str = "<!-- written by make bench -->\n";
 const END: &str = "<!-- end of figures -->\n";
 
-/// The two sides of this row take different paths, which the table has to say.
-const SERVICE_ID: &str = "k3s.far.direct.connect";
-const SERVICE_REMARK: &str = " (each side's defaults: Heddle's direct routes, the peer's VXLAN)";
-
 /// The lines of the table: the id in the results, and the description in README.
-const LINES: [(&str, &str); 6] = [
+const LINES: [(&str, &str); 8] = [
     ("pod.add.v4/reference-1.10.0", "attach a container"),
     (
         "docker.far.isolated.trip",
-        "round trip on a busy connection between Docker hosts",
+        "two Docker hosts: busy round trip",
     ),
     (
-        "docker.far.isolated.connect",
-        "short connection between Docker hosts",
+        "docker.far.isolated.rare",
+        "two Docker hosts: rare connection",
     ),
-    (SERVICE_ID, "short connection to a Service on another node"),
     (
-        "packet.near.v4.chart.connect",
-        "short connection within a node",
+        "docker.far.isolated.nginx",
+        "two Docker hosts: nginx without keep-alive",
+    ),
+    (
+        "docker.near.isolated.rare",
+        "one Docker host: rare connection",
+    ),
+    (
+        "packet.direct.v4.chart.trip",
+        "two Kubernetes nodes: busy round trip",
+    ),
+    (
+        "packet.direct.v4.chart.rare",
+        "two Kubernetes nodes: rare connection",
     ),
     ("served.memory.10", "memory of the daemon with 10 peers"),
 ];
@@ -46,8 +53,6 @@ struct Row {
 pub struct Figure {
     /// Its description in Markdown.
     pub what: &'static str,
-    /// Follows the description in README's table. The chart has no room for it.
-    pub remark: &'static str,
     /// Heddle's value, with its unit.
     pub ours: String,
     /// What Heddle is compared with.
@@ -66,7 +71,6 @@ pub fn figures(results: &str) -> Result<Vec<Figure>> {
         let row = rows.iter().find(|row| row.id == id)?;
         Some(Figure {
             what,
-            remark: if id == SERVICE_ID { SERVICE_REMARK } else { "" },
             ours: with_unit(row.ours, &row.unit),
             peer: row.peer_name.clone()?,
             theirs: with_unit(row.peer?, &row.unit),
@@ -95,13 +99,12 @@ pub fn insert(readme: &str, results: &str) -> Result<String> {
     for figure in figures(results)? {
         let Figure {
             what,
-            remark,
             ours,
             peer,
             theirs,
             ..
         } = figure;
-        writeln!(table, "| {what}{remark} | {ours} | {theirs}, {peer} |")?;
+        writeln!(table, "| {what} | {ours} | {theirs}, {peer} |")?;
     }
     Ok(format!("{before}{START}\n{table}\n{END}{after}"))
 }

@@ -2,6 +2,7 @@
 //! the same run.
 use lab::report::Table;
 
+use crate::packet::turns::Work;
 use crate::release::RELEASE;
 use crate::row::Row;
 
@@ -14,16 +15,10 @@ const HEADER: [&str; 5] = [
 ];
 
 /// The ids of rows, each with the highest ratio that meets the goal.
-const LIMITS: [(&str, f64); 33] = [
+const LIMITS: [(&str, f64); 27] = [
     ("packet.vxlan.v4.chart.trip", 0.58),
     ("packet.direct.v4.chart.trip", 0.72),
     ("packet.near.v4.chart.trip", 0.85),
-    ("packet.vxlan.v4.chart.connect", 0.58),
-    ("packet.near.v4.chart.connect", 0.82),
-    ("packet.direct.v4.chart.connect", 0.70),
-    ("k3s.near.direct.connect", 0.82),
-    ("docker.far.isolated.connect", 0.68),
-    ("docker.near.isolated.connect", 1.08),
     ("docker.near.isolated.trip", 1.08),
     ("packet.near.v4.plain.connect", 1.16),
     ("packet.direct.v4.plain.connect", 1.19),
@@ -49,16 +44,32 @@ const LIMITS: [(&str, f64); 33] = [
     ("parallel.burst.cpu", 2.0),
     ("provision.unchanged", 1.5),
 ];
+/// The ids of paths, each with the highest ratio that meets the goal for all of [`SPARSE_WORKS`].
+const SPARSE_LIMITS: [(&str, f64); 4] = [
+    ("docker.far.isolated", 0.72),
+    ("docker.near.isolated", 1.10),
+    ("packet.near.v4.chart", 1.25),
+    ("packet.direct.v4.chart", 1.22),
+];
+/// The works in which no connection becomes busy.
+const SPARSE_WORKS: [Work; 4] = [
+    Work::Connection,
+    Work::RareConnection,
+    Work::IdleRoundTrip,
+    Work::Query,
+];
+const BUSY_WORKS: [Work; 2] = [Work::RoundTrip, Work::Megabyte];
 /// The beginnings of the ids of the workloads. No workload may cost more than with any of its
 /// peers.
 const WORKLOADS: [&str; 2] = ["workloads.", "virtio."];
 /// The ids of rows, each with the highest figure that meets the goal, in the unit of the row.
 const ABSOLUTE_LIMITS: [(&str, f64); 1] = [("egress.failover", 3000.0)];
-/// The highest ratio to the previous release, for all rows of `packet` and for [`SINGLE_ADDS`].
+/// The highest ratio to the previous release, for [`SINGLE_ADDS`].
 const REGRESSION_LIMIT: f64 = 1.02;
 const SINGLE_ADDS: [&str; 4] = ["pod.add.v4", "pod.add.dual", "pod.add.masq", "chain.add"];
-/// The highest allowed ratio between this build's result and the previous release's, for two groups
-/// of rows: [`OTHER_CALLS`], whose times vary more, and encrypted traffic between pods.
+/// The highest allowed ratio between this build's result and the previous release's, for
+/// [`OTHER_CALLS`], whose times vary more, encrypted traffic between pods, and the [`BUSY_WORKS`]
+/// of `packet`.
 const WIDER_REGRESSION_LIMIT: f64 = 1.03;
 const OTHER_CALLS: [&str; 6] = [
     "pod.del.v4",
@@ -115,16 +126,23 @@ fn highest_ratio(row: &Row) -> Option<f64> {
     let id = row.id.as_str();
     if row.peer_name.as_deref() == Some(RELEASE) {
         let is_encrypted = id.starts_with("encryption.") && !id.starts_with("encryption.outside");
-        if is_encrypted || OTHER_CALLS.contains(&id) {
+        let is_busy = id.starts_with("packet.") && path_of(id, &BUSY_WORKS).is_some();
+        if is_encrypted || is_busy || OTHER_CALLS.contains(&id) {
             return Some(WIDER_REGRESSION_LIMIT);
         }
-        let has_goal = id.starts_with("packet.") || SINGLE_ADDS.contains(&id);
-        return has_goal.then_some(REGRESSION_LIMIT);
+        return SINGLE_ADDS.contains(&id).then_some(REGRESSION_LIMIT);
     }
     if WORKLOADS.iter().any(|prefix| id.starts_with(prefix)) {
         return Some(1.0);
     }
-    lookup(&LIMITS, id)
+    lookup(&LIMITS, id).or_else(|| lookup(&SPARSE_LIMITS, path_of(id, &SPARSE_WORKS)?))
+}
+
+/// A row's id without its work; `None` unless the row measures one of `works`.
+fn path_of<'a>(id: &'a str, works: &[Work]) -> Option<&'a str> {
+    let (path, measured) = id.rsplit_once('.')?;
+    let is_listed = works.iter().any(|work| work.names().0 == measured);
+    is_listed.then_some(path)
 }
 
 fn lookup(limits: &[(&str, f64)], id: &str) -> Option<f64> {

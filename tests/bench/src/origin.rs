@@ -13,7 +13,7 @@ pub struct Origin {
     pub date: String,
     /// The commit of the programs, with `-dirty` if the checkout had changes.
     pub commit: String,
-    /// The machine or the emulator, with its kernel.
+    /// The machine or the emulator, with its kernel. A machine also has its load before the run.
     pub machine: String,
 }
 
@@ -57,7 +57,9 @@ fn this_machine() -> String {
     let memory = value_in("/proc/meminfo", "MemTotal");
     let system = value_in("/etc/os-release", "PRETTY_NAME");
     let kernel = command_output("uname -r", Path::new("/"));
-    format!("{processors} × {model}, {memory}, {system}, Linux {kernel}")
+    let loads = fs::read_to_string("/proc/loadavg").unwrap_or_default();
+    let load = loads.split(' ').next().unwrap_or_default();
+    format!("{processors} × {model}, {memory}, {system}, Linux {kernel}, load average {load}")
 }
 
 /// The value of a line such as `key: value` or `key="value"`. It is only a description, and empty

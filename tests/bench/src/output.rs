@@ -51,13 +51,11 @@ pub fn figure(value: f64) -> String {
     }
 }
 
-pub fn markdown<const COLUMNS: usize>(
-    header: [&str; COLUMNS],
-    rows: impl IntoIterator<Item = [String; COLUMNS]>,
-) -> String {
-    let mut text = format!("| {} |\n|{}\n", header.join(" | "), "---|".repeat(COLUMNS));
+pub fn markdown(header: &[&str], rows: impl IntoIterator<Item: AsRef<[String]>>) -> String {
+    let rule = "---|".repeat(header.len());
+    let mut text = format!("| {} |\n|{rule}\n", header.join(" | "));
     for cells in rows {
-        text += &format!("| {} |\n", cells.join(" | "));
+        text += &format!("| {} |\n", cells.as_ref().join(" | "));
     }
     text
 }

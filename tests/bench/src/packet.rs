@@ -13,7 +13,7 @@ mod paths;
 pub mod relayed;
 mod services;
 mod sides;
-mod turns;
+pub mod turns;
 pub mod unencrypted;
 pub mod workloads;
 

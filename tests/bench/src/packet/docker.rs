@@ -60,11 +60,13 @@ pub fn run() -> Result<Findings> {
         contender("isolated", "isolated network", &isolated, Ipv4),
     ];
     let mut findings = Findings::default();
+    let works = turns::with_everyday_works(&WORKS, &mut findings);
     let rows = compare(
         &WITHIN_HOST,
         "Docker bridge",
         Hosts::with_bridge,
         &contenders,
+        &works,
     )?;
     findings.rows.extend(rows);
 
@@ -79,6 +81,7 @@ pub fn run() -> Result<Findings> {
         "Swarm overlay",
         Hosts::with_swarm,
         &contenders,
+        &works,
     )?;
     findings.rows.extend(rows);
     Ok(findings)
@@ -96,6 +99,7 @@ fn compare(
     peer_name: &'static str,
     start_peer: fn() -> Result<Hosts>,
     contenders: &[Contender],
+    works: &[(Work, usize)],
 ) -> Result<Vec<Row>> {
     let peer = start_peer()?;
     let control = Contender {
@@ -112,5 +116,5 @@ fn compare(
             .path(contender.what, way, contender.family)?;
         entries.push(way.entry(contender.id, contender.what, path));
     }
-    turns::compare(&peer.path(peer_name, way, Ipv4)?, &entries, &WORKS)
+    turns::compare(&peer.path(peer_name, way, Ipv4)?, &entries, works)
 }

@@ -4,7 +4,7 @@ use lab::Result;
 use super::flannel;
 use super::paths::Families;
 use super::sides::{Contest, Destination, Settings, Side, Way};
-use super::turns::Work;
+use super::turns::{self, Work};
 use crate::flanneld::Backend;
 use crate::row::Findings;
 
@@ -37,6 +37,7 @@ pub fn run() -> Result<Findings> {
     };
     let mut findings = Findings::default();
     findings.skipped.extend(flannel::caveat());
+    let works = turns::with_everyday_works(&WORKS, &mut findings);
     for (backend, ways, segmented) in [
         (
             Backend::Vxlan,
@@ -54,7 +55,7 @@ pub fn run() -> Result<Findings> {
     ] {
         for contest in Contest::requested(backend, &SETTINGS)? {
             for way in &ways {
-                findings.rows.extend(contest.measure(way, &WORKS)?);
+                findings.rows.extend(contest.measure(way, &works)?);
             }
             contest.peer.segment()?;
             contest.sides.iter().try_for_each(Side::segment)?;

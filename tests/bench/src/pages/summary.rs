@@ -1,5 +1,6 @@
 //! The first page of the results: answers to the questions of a user, on about one screen.
 use crate::output::{figure, markdown};
+use crate::packet::turns::Work;
 use crate::results::{Results, StoredRow};
 use crate::row::{KILO_INSTRUCTIONS, Row};
 
@@ -11,9 +12,11 @@ absolute times. [The details](details.md) have all figures, commits and machines
 The figures for packets are CPU time. \"Reference\" means the CNI project's plugins. The \"k3s-like stack\" is flannel with kube-proxy and
 [hand-made policy rules](../performance.md#k3s). Its rows compare each side's defaults: Heddle's direct routes with its VXLAN.
 ";
-const ABOUT_GAPS: &str = "## Where is Heddle behind?
+const ABOUT_TRAFFIC: &str = "## Where is Heddle behind?
 
-This table shows the largest gap to another program in each section of the benchmark, if it exceeds 5 %. The
+This table divides Heddle's CPU time by the peer's, for each [kind of traffic](../performance.md#packets). Gaps over 5 % are bold.
+";
+const ABOUT_GAPS: &str = "The next table shows each section's largest gap to another program, if it exceeds 5 %. The
 [complete list](details.md) also has the smaller gaps, and the 99th percentiles, which vary between runs.
 ";
 const NOT_MEASURED: &str = "not measured";
@@ -31,13 +34,8 @@ const QUESTIONS: [(&str, &[(&str, &str)]); 7] = [
         "What do packets in an isolated Docker network cost?",
         &[
             ("docker.far.isolated.trip", "two hosts: busy round trip"),
-            ("docker.far.isolated.connect", "two hosts: short connection"),
-            (
-                "docker.far.isolated.megabyte",
-                "two hosts: a megabyte of a stream",
-            ),
-            ("docker.near.isolated.trip", "one host: busy round trip"),
-            ("docker.near.isolated.connect", "one host: short connection"),
+            ("docker.far.isolated.rare", "two hosts: rare connection"),
+            ("docker.near.isolated.rare", "one host: rare connection"),
         ],
     ),
     (
@@ -53,18 +51,9 @@ const QUESTIONS: [(&str, &[(&str, &str)]); 7] = [
         "What do packets between nodes cost?",
         &[
             ("packet.vxlan.v4.chart.trip", "VXLAN: busy round trip"),
-            ("packet.vxlan.v4.chart.connect", "VXLAN: short connection"),
             (
                 "packet.vxlan.segmented.v4.chart.megabyte",
                 "VXLAN: a megabyte of a stream",
-            ),
-            (
-                "packet.direct.v4.chart.trip",
-                "direct route: busy round trip",
-            ),
-            (
-                "packet.direct.v4.chart.connect",
-                "direct route: short connection",
             ),
             ("encryption.v4.init.trip", "encrypted: busy round trip"),
             ("encryption.v4.init.connect", "encrypted: short connection"),
@@ -97,6 +86,15 @@ const QUESTIONS: [(&str, &[(&str, &str)]); 7] = [
     ),
 ];
 
+/// The columns of the table of traffic: the beginning of the rows' ids, and a heading.
+const PATHS: [(&str, &str); 5] = [
+    ("docker.far.isolated", "two hosts ÷ Swarm"),
+    ("docker.near.isolated", "one host ÷ Docker bridge"),
+    ("packet.near.v4.chart", "chart, one node ÷ flannel"),
+    ("packet.direct.v4.chart", "chart, direct ÷ flannel"),
+    ("packet.vxlan.v4.chart", "chart, VXLAN ÷ flannel"),
+];
+
 /// The beginnings of the names of the peers that a user could run instead of Heddle. Other peers
 /// are earlier releases, Heddle with other settings, or kernel objects made by hand.
 const OTHER_PROGRAMS: [&str; 7] = [
@@ -113,15 +111,24 @@ const NOTABLE_GAP: f64 = 1.0 / 1.05;
 
 pub fn page(results: &Results) -> String {
     let answers = markdown(
-        ["question", "figure", "Heddle", "compared with"],
+        &["question", "figure", "Heddle", "compared with"],
         answers(results),
     );
     let gaps = largest_gaps(results).map(|stored| {
         let row = &stored.row;
         [row.what.clone(), with_unit(row.ours, &row.unit), peer(row)]
     });
-    let gaps = markdown(["figure", "Heddle", "compared with"], gaps);
-    [INTRODUCTION, &answers, ABOUT_GAPS, &gaps].join("\n")
+    let gaps = markdown(&["figure", "Heddle", "compared with"], gaps);
+    let traffic = traffic(results);
+    [
+        INTRODUCTION,
+        &answers,
+        ABOUT_TRAFFIC,
+        &traffic,
+        ABOUT_GAPS,
+        &gaps,
+    ]
+    .join("\n")
 }
 
 fn answers(results: &Results) -> Vec<[String; 4]> {
@@ -143,6 +150,26 @@ fn answers(results: &Results) -> Vec<[String; 4]> {
         }
     }
     lines
+}
+
+/// A table with a line for each work, and a column for each of [`PATHS`].
+fn traffic(results: &Results) -> String {
+    let headings = PATHS.map(|(_, heading)| heading);
+    let lines = Work::ALL.map(|work| {
+        let (id, title) = work.names();
+        let ratios = PATHS.map(|(path, _)| cost_ratio(results, &format!("{path}.{id}")));
+        [&[title.to_owned()][..], &ratios].concat()
+    });
+    markdown(&[&["traffic"][..], &headings].concat(), lines)
+}
+
+/// Heddle's cost divided by the peer's, in bold if the gap is notable.
+fn cost_ratio(results: &Results, id: &str) -> String {
+    match find(results, id).and_then(|stored| stored.row.ratio_peer) {
+        Some(ratio) if ratio < NOTABLE_GAP => format!("**{:.2}**", ratio.recip()),
+        Some(ratio) => format!("{:.2}", ratio.recip()),
+        None => NOT_MEASURED.to_owned(),
+    }
 }
 
 /// The row with this id. Of two releases of the reference plugins, the later one is the peer.
