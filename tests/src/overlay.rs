@@ -230,6 +230,18 @@ impl Member {
         })
     }
 
+    /// Adds a harmless firewall rule that the programs for open pairs cannot reproduce, so that all
+    /// connections of this host's containers start on the slow path and have conntrack entries.
+    pub fn close_open_pairs(&self) -> Result {
+        let chain = "chain c { type filter hook forward priority 0; tcp dport 1 drop; }";
+        let table = format!("table inet no_open_pairs {{ {chain}; }}");
+        self.node.command("nft").arg(table).ok()?;
+        self.wait_for("the end of open pairs", |status| {
+            status["fast_path"]["open_pairs"] != true
+        })
+        .map(drop)
+    }
+
     /// Waits for a conflist, as a container runtime does, and adds a pod. The daemon writes the
     /// file after it has connected its peers.
     pub fn add_pod(&self, name: &str) -> Result<Placed> {

@@ -47,8 +47,8 @@ pub fn start_daemon(
     ])
 }
 
-/// Sends datagrams from one pod to the address of another, until the counter of the fast path rises
-/// in the `status` of a node.
+/// Sends datagrams from one pod to the address of another, until a counter of the fast path rises
+/// in the `status` of a node: that of busy connections, or that of open pairs.
 pub fn wait_for_fast_path(
     client: &Space,
     server: &Space,
@@ -58,9 +58,9 @@ pub fn wait_for_fast_path(
     let packets = || -> Result<u64> {
         let fast_path = &status()?["fast_path"];
         ensure!(fast_path["problem"].is_null(), "{fast_path:#}");
-        fast_path["packets"]
-            .as_u64()
-            .with_context(|| format!("{fast_path:#}"))
+        let busy = fast_path["packets"].as_u64();
+        let open = fast_path["open_packets"].as_u64().unwrap_or_default();
+        Ok(busy.with_context(|| format!("{fast_path:#}"))? + open)
     };
     let before = wait::until(FAST_PATH_TIMEOUT, "fast path", packets)?;
     let echo = UdpEcho::start(server, SocketAddr::new(address, 0))?;

@@ -16,15 +16,21 @@ use lab::{Case, Need, Result, Space, cases};
 use serde_json::json;
 
 use crate::encryption::{REQUIRED, expect_encrypted};
-use crate::fast_path::traffic::{Flow, RoundTrips, Streams, wait_for_links, with_pods};
+use crate::fast_path::open_pairs::pair::Pair;
+use crate::fast_path::traffic::{
+    Flow, RoundTrips, Streams, wait_for_links, with_open_pairs, with_pods,
+};
 
 pub fn cases() -> Vec<Case> {
     cases![
         NEEDS.into_iter().chain([Need::Link("wireguard"), Need::Qdisc("clsact")]);
         leaks::faults_leak_nothing,
+        leaks::faults_leak_nothing_from_open_pairs,
         leaks::changes_of_encryption_leak_nothing,
+        leaks::changes_of_encryption_leak_nothing_from_open_pairs,
         leaks::plain_paths_are_not_cached_without_the_barriers,
         busy_connections_use_the_fast_path: [Need::BridgeNetfilter],
+        open_pairs_use_wireguard: [Need::Tcx],
         features::host_rules_and_a_smaller_mtu_apply,
         features::new_policy_ends_connections,
         features::services_follow_their_endpoints,
@@ -58,6 +64,33 @@ fn busy_connections_use_the_fast_path() -> Result {
     ensure!(state["link_obstacles"].is_null(), "{state}");
     ensure!(state["shortcut_obstacle"] == "encryption is on", "{state}");
     Ok(())
+}
+
+/// The TCP connections also outlive the daemons, and their servers speak first afterwards.
+fn open_pairs_use_wireguard() -> Result {
+    let (mut cluster, pods) = start_open_pair(REQUIRED)?;
+    let capture = Capture::start(cluster.fabric.space(), Some("n1"))?;
+    let (client, server) = (&pods[0].pod, &pods[1].pod);
+    let mut connections = Vec::new();
+    for address in &pods[1].addresses {
+        let pair = Pair::new(client.space(), server.space(), *address)?;
+        for member in &cluster.members {
+            pair.wait_until_open(member)?;
+            pair.wait_until_counted(member)?;
+        }
+        let to = (*address, 7000).into();
+        let streams = Streams::open(client, to, server, to)?;
+        streams.round_trip(&[7; 100_000])?;
+        connections.push(streams);
+    }
+    for member in &mut cluster.members {
+        member.stop(true)?;
+    }
+    for streams in &connections {
+        streams.transfer(1, &[7; 4000], 8)?;
+        streams.round_trip(&[7])?;
+    }
+    expect_encrypted(capture, "open pairs")
 }
 
 /// Fails unless the first `nodes` nodes offload a UDP and a TCP connection to `address`, and
@@ -94,10 +127,19 @@ fn pair(config: &str) -> Result<Cluster> {
     Ok(cluster)
 }
 
-/// A ready [`pair`] with a pod on each node.
+/// A ready [`pair`] with a pod on each node. Only their busy connections use the fast path.
 fn start_pair(config: &str) -> Result<(Cluster, Vec<Placed>)> {
+    with_pods(ready_pair(config)?)
+}
+
+/// Like [`start_pair`], but the pods are an open pair.
+fn start_open_pair(config: &str) -> Result<(Cluster, Vec<Placed>)> {
+    with_open_pairs(ready_pair(config)?)
+}
+
+fn ready_pair(config: &str) -> Result<Cluster> {
     let mut cluster = pair(config)?;
     cluster.start()?;
     cluster.ready()?;
-    with_pods(cluster)
+    Ok(cluster)
 }

@@ -12,7 +12,9 @@ mod icmp_errors;
 mod loading;
 mod new_connections;
 mod observers;
+pub mod open_pairs;
 mod order;
+mod past_the_bridge;
 mod random_hosts;
 mod short_connections;
 mod tracking;
@@ -34,8 +36,9 @@ const TSHARK: [Need; 2] = [Need::Program("ethtool"), Need::Program("tshark")];
 
 pub fn cases() -> Vec<Case> {
     let tools = ["ip", "nft", "tc"].map(Need::Program);
-    cases![
-        NEEDS.into_iter().chain(tools).chain([Need::Qdisc("clsact")]);
+    let needs = [&NEEDS[..], &tools, &[Need::Qdisc("clsact")]].concat();
+    let mut cases = cases![
+        needs.iter().copied();
         differential::random_connections_behave_as_on_the_slow_path,
         random_hosts::few_seeds_behave_as_on_the_slow_path: random_hosts::NEEDS,
         random_hosts::many_seeds_behave_as_on_the_slow_path: random_hosts::NEEDS,
@@ -74,10 +77,12 @@ pub fn cases() -> Vec<Case> {
         order::fragments_keep_their_place_in_a_burst,
         order::shortcut_keeps_packet_order_without_offloading,
         new_connections::live_traces_find_no_loss,
-        new_connections::bridge_rules_and_source_check_see_each_connection,
+        new_connections::rules_and_source_check_see_each_connection,
         new_connections::translated_connections_reach_pods_on_the_same_node: [Need::BridgeNetfilter],
         new_connections::packets_of_all_sizes_and_their_errors_arrive: ETHTOOL,
         new_connections::changed_routes_and_hardware_addresses_apply,
+        past_the_bridge::conntrack_policies_and_ip_rules_see_each_packet,
+        past_the_bridge::bridge_rules_and_physdev_matches_see_each_frame: [Need::Program("iptables"), Need::BridgeNetfilter],
         icmp_errors::local_traffic_with_policies_does_not_suppress_errors,
         icmp_errors::local_service_traffic_does_not_suppress_errors: [Need::BridgeNetfilter],
         translation::translated_connections_use_the_fast_path: ETHTOOL,
@@ -98,5 +103,7 @@ pub fn cases() -> Vec<Case> {
         forwarding::untracked_connections_bypass_the_bridge,
         forwarding::later_filters_of_the_vxlan_device_see_each_packet,
         forwarding::filters_of_others_see_each_packet: [Need::Matchall],
-    ]
+    ];
+    cases.extend(open_pairs::cases(&needs));
+    cases
 }

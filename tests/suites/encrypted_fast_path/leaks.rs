@@ -9,10 +9,12 @@ use lab::{Result, wait};
 use netlink::wireguard::DeviceChange;
 
 use super::load::{FORGED, Forger, Load, PORT};
-use super::start_pair;
+use super::{start_open_pair, start_pair};
 use crate::encryption::changes::{set_encryption, with_tunnel};
 use crate::encryption::rotation::rotate;
-use crate::encryption::{EXPOSED, REQUIRED, TRUSTING, clear_packets, wait_for_path};
+use crate::encryption::{
+    EXPOSED, REQUIRED, TRUSTING, clear_packets, expect_encrypted, wait_for_path,
+};
 
 /// The IPv4 and IPv6 addresses of n1 and n3, and of their routers.
 const NODES: [[&str; 2]; 2] = [["192.0.1.11", "fd00:1::11"], ["192.0.2.13", "fd00:2::13"]];
@@ -20,9 +22,16 @@ const ROUTERS: [[&str; 2]; 2] = [["192.0.1.1", "fd00:1::1"], ["192.0.2.1", "fd00
 
 type Fault<'a> = &'a dyn Fn(&mut Cluster) -> Result;
 
-/// Each fault hits n1 while all connections are offloaded, and while their packets are forged.
 pub fn faults_leak_nothing() -> Result {
-    let (mut cluster, pods) = start_pair(REQUIRED)?;
+    inject_faults(start_pair(REQUIRED)?)
+}
+
+pub fn faults_leak_nothing_from_open_pairs() -> Result {
+    inject_faults(start_open_pair(REQUIRED)?)
+}
+
+/// Each fault hits n1 while all connections use the fast path, and while their packets are forged.
+fn inject_faults((mut cluster, pods): (Cluster, Vec<Placed>)) -> Result {
     route_pods_in_the_underlay(&cluster, &pods)?;
     let load = Load::new(&pods[0], &pods[1])?;
     let forger = Forger::new(&cluster, &pods[0], &pods[1])?;
@@ -71,10 +80,17 @@ pub fn faults_leak_nothing() -> Result {
     load.during(|| forger.during(disturb))
 }
 
+pub fn changes_of_encryption_leak_nothing() -> Result {
+    change_encryption(start_pair(TRUSTING)?)
+}
+
+pub fn changes_of_encryption_leak_nothing_from_open_pairs() -> Result {
+    change_encryption(start_open_pair(TRUSTING)?)
+}
+
 /// Switches the nodes from trusting all networks to `encryption = "required"`, and back. The
 /// connections are on the fast path before each switch.
-pub fn changes_of_encryption_leak_nothing() -> Result {
-    let (cluster, pods) = start_pair(TRUSTING)?;
+fn change_encryption((cluster, pods): (Cluster, Vec<Placed>)) -> Result {
     route_pods_in_the_underlay(&cluster, &pods)?;
     let load = Load::new(&pods[0], &pods[1])?;
     let forger = Forger::new(&cluster, &pods[0], &pods[1])?;
@@ -115,7 +131,7 @@ pub fn changes_of_encryption_leak_nothing() -> Result {
 }
 
 /// n3 stops trusting its peers while n1's fast path still has cached paths through VXLAN. To see
-/// when n1's route changes, we watch a second connection that always takes the slow path.
+/// when n1's route changes, we watch a second connection that is never offloaded.
 fn expect_cached_paths_to_follow_the_peer(cluster: &Cluster, pods: &[Placed]) -> Result {
     /// Heddle has a firewall guard for this port, which keeps its connections on the slow path.
     const GOSSIP_PORT: u16 = 7946;
@@ -133,7 +149,9 @@ fn expect_cached_paths_to_follow_the_peer(cluster: &Cluster, pods: &[Placed]) ->
     for member in &cluster.members {
         wait_for_path(member, true)?;
     }
+    let confirmed = Capture::start(cluster.fabric.space(), Some("n1"))?;
     witness.wait_for_datagrams(75)?;
+    expect_encrypted(confirmed, "after the status shows the tunnel")?;
     let packets = capture.stop()?;
     let sent = packets.iter().filter(|packet| is_sent_by(packet, &pods[0]));
     let ports: Vec<u16> = sent

@@ -11,7 +11,7 @@ use lab::probe::{TcpEcho, UdpEcho, exchange, exchange_datagram, uninterrupted};
 use lab::{Node, Result, wait};
 
 use crate::fast_path::traffic::{
-    BusyFlow, Flow, NewFlows, ROUND_TRIPS, RoundTrips, TIMEOUT, start_cluster, wait_for_links,
+    BusyFlow, Flow, NewFlows, RoundTrips, TIMEOUT, start_cluster, wait_for_links,
 };
 
 /// For each family, its name in nftables and the address of a Service.
@@ -27,7 +27,7 @@ fn translate(node: &Node, endpoint: SocketAddr) -> Result<SocketAddr> {
     Ok(service.parse()?)
 }
 
-pub fn bridge_rules_and_source_check_see_each_connection() -> Result {
+pub fn rules_and_source_check_see_each_connection() -> Result {
     let (cluster, pods) = start_cluster()?;
     let _load = BusyFlow::start(&cluster.members[0], &pods[0], &pods[2])?;
     let (client, server) = (&pods[0].pod, &pods[2].pod);
@@ -40,12 +40,7 @@ pub fn bridge_rules_and_source_check_see_each_connection() -> Result {
         let flows = NewFlows(client, echo.address());
         for node in [0, 2].map(|number| &cluster.members[number].node) {
             flows.wait_for_shortcut(node)?;
-            let bridged = flows.counted_frames(node, "cbr0")?;
-            ensure!(
-                bridged.iter().all(|count| *count >= ROUND_TRIPS),
-                "{bridged:?} of {ROUND_TRIPS} frames were bridged on {}",
-                node.name()
-            );
+            flows.ensure_slow(node)?;
             let flow = Flow::new(client, echo.address())?;
             flow.round_trip(&[7; 64])?;
             let ports = format!("sport={} dport=7000", flow.0.local_addr()?.port());

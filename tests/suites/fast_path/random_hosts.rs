@@ -1,8 +1,8 @@
-//! Sends random flows through random hosts, once without the fast path and once with it, and
-//! compares what arrives.
+//! Sends random flows through random hosts, and compares what arrives: without the fast path, with
+//! its path for busy connections, and with open pairs.
 //!
 //! A seed draws the `flows` and the `shape` of the first node, which includes its `rules`. Each of
-//! two `testbed`s gets the shape, and `play` sends the flows through it and writes a log of what
+//! three `testbed`s gets the shape, and `play` sends the flows through it and writes a log of what
 //! the pods see. The logs must be equal. The shape is undone afterwards, so that seeds share the
 //! testbeds.
 //!
@@ -46,6 +46,8 @@ const MANY_SEEDS: u64 = 200;
 /// overlay-daemon/bpf/fast_path/maps.h), by a coarse clock. No interface shows when the records
 /// from before a change have expired.
 const RECORD_LIFETIME: Duration = Duration::from_millis(1050);
+/// After this time, a lease for open pairs that was granted before a change has expired.
+const LEASE: Duration = Duration::from_millis(2100);
 /// The lines of each log that a failure prints, from the first difference.
 const SHOWN_LINES: usize = 5;
 
@@ -99,20 +101,27 @@ fn compare_seeds(count: u64) -> Result {
 fn compare_trials(uplink: Uplink, trials: &[Trial], processors: &Processors) -> Result {
     let slow = Testbed::start(uplink, "fast_path = false", processors)?;
     let mut fast = Testbed::start(uplink, "", processors)?;
+    let open = Testbed::start(uplink, "", processors)?;
     fast.keep_busy()?;
-    slow.wait_until_stable()?;
-    fast.wait_until_stable()?;
+    for testbed in [&slow, &fast, &open] {
+        testbed.wait_until_stable()?;
+    }
     for trial in trials {
         let start = Instant::now();
-        compare(trial, &slow, &fast)
+        compare(trial, &slow, &fast, &open)
             .with_context(|| format!("HEDDLE_SEED={} with {}", trial.seed, trial.shape))?;
         println!("seed {}: equal after {:.1?}", trial.seed, start.elapsed());
     }
     Ok(())
 }
 
-fn compare(trial: &Trial, slow: &Testbed<'_>, fast: &Testbed<'_>) -> Result {
+fn compare(trial: &Trial, slow: &Testbed<'_>, fast: &Testbed<'_>, open: &Testbed<'_>) -> Result {
     let shape = &trial.shape;
+    open.member().wait_for("open pairs", |status| {
+        status["fast_path"]["open_pairs"] == true
+    })?;
+    open.apply(shape)?;
+    let lease_expires = Instant::now() + LEASE;
     fast.apply(shape)?;
     let records_expire = Instant::now() + RECORD_LIFETIME;
     let expected_logs = play_without_fast_path(trial, slow)?;
@@ -133,7 +142,22 @@ fn compare(trial: &Trial, slow: &Testbed<'_>, fast: &Testbed<'_>) -> Result {
     confirmation?;
     ensure_no_redirects(&slow.member().node).context("without the fast path")?;
     ensure_no_redirects(&fast.member().node).context("with the fast path")?;
-    fast.undo(shape)
+    fast.undo(shape)?;
+
+    thread::sleep(lease_expires.saturating_duration_since(Instant::now()));
+    compare_open_pairs(trial, open, &expected_logs)
+}
+
+/// Many shapes close the open pairs. No path is predicted, so only the logs can show a shape that
+/// wrongly leaves them open.
+fn compare_open_pairs(trial: &Trial, open: &Testbed<'_>, expected_logs: &[Vec<String>]) -> Result {
+    for (flow, expected) in trial.flows.iter().zip(expected_logs) {
+        let log = Player::new(open, &trial.shape, flow, Offload::Unneeded).play();
+        log.and_then(|log| ensure_equal(&log, expected))
+            .with_context(|| format!("with open pairs, {flow:?}"))?;
+    }
+    ensure_no_redirects(&open.member().node).context("with open pairs")?;
+    open.undo(&trial.shape)
 }
 
 /// Returns the log of each flow.
@@ -141,7 +165,7 @@ fn play_without_fast_path(trial: &Trial, slow: &Testbed<'_>) -> Result<Vec<Vec<S
     slow.apply(&trial.shape)?;
     let mut logs = Vec::new();
     for flow in &trial.flows {
-        let log = Player::new(slow, &trial.shape, flow, Offload::Disabled).play();
+        let log = Player::new(slow, &trial.shape, flow, Offload::Unneeded).play();
         logs.push(log.with_context(|| format!("without the fast path, {flow:?}"))?);
     }
     slow.undo(&trial.shape)?;

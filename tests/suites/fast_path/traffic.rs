@@ -20,13 +20,23 @@ pub const ROUND_TRIPS: u64 = 200;
 /// kube-proxy and many hosts have this rule.
 pub const DROP_INVALID: &str = "nft 'table inet strict { chain c { type filter hook forward priority 0; ct state invalid drop; }; }'";
 
-/// Three nodes with the default configuration and a pod each, whose links have the programs.
+/// Three nodes with the default configuration and a pod each: see [`with_pods`].
 pub fn start_cluster() -> Result<(Cluster, Vec<Placed>)> {
     with_pods(Cluster::fixed("")?)
 }
 
-/// Adds a pod to each node, and waits until its link has the programs.
+/// Adds a pod to each node, and waits until its link has the programs. The pods are no open pairs,
+/// so only their busy connections use the fast path.
 pub fn with_pods(cluster: Cluster) -> Result<(Cluster, Vec<Placed>)> {
+    let (cluster, pods) = with_open_pairs(cluster)?;
+    for member in &cluster.members {
+        member.close_open_pairs()?;
+    }
+    Ok((cluster, pods))
+}
+
+/// Like [`with_pods`], but nothing keeps the pods from being open pairs.
+pub fn with_open_pairs(cluster: Cluster) -> Result<(Cluster, Vec<Placed>)> {
     let pods = cluster.pods()?;
     for member in &cluster.members {
         sh(member.node.space(), DROP_INVALID)?;
@@ -89,10 +99,13 @@ pub trait RoundTrips {
     fn round_trip(&self, bytes: &[u8]) -> Result;
 
     /// How many of [`ROUND_TRIPS`] round trips pass the bridge of `node`, in the direction that has
-    /// more of them.
+    /// more of them. Frames that are sent past the bridge are missing from its counters, so the
+    /// packets that the kernel routes count too.
     fn bridged_frames(&self, node: &Node) -> Result<u64> {
+        let before = routed_packets(node)?;
         let [received, sent] = self.counted_frames(node, "cbr0")?;
-        Ok(received.max(sent))
+        let routed_per_direction = (routed_packets(node)? - before) / 2;
+        Ok(received.max(sent).max(routed_per_direction))
     }
 
     /// The numbers of frames that a link of `node` receives and sends during [`ROUND_TRIPS`] round
@@ -332,25 +345,39 @@ pub fn wait_until_redirects_are_off(node: &Node) -> Result {
 /// those to pods count: on an uplink that is a bridge, br_netfilter makes the kernel answer
 /// translated packets with redirects (`ip6_rcv_core` takes the input link from their route).
 pub fn ensure_no_redirects(node: &Node) -> Result {
-    let ipv4_table = network_statistics(node, "snmp")?;
-    let mut rows = ipv4_table.lines().filter(|line| line.starts_with("Icmp:"));
-    let names = rows.next().context("no counters of ICMP")?.split(' ');
-    let values = rows.next().context("no counters of ICMP")?.split(' ');
-    let ipv4 = names
-        .zip(values)
-        .find(|(name, _)| *name == "OutRedirects")
-        .map(|(_, value)| value);
-    let ipv6_table = network_statistics(node, "dev_snmp6/cbr0")?;
-    let ipv6 = ipv6_table
-        .lines()
-        .find_map(|line| line.strip_prefix("Icmp6OutRedirects"))
-        .map(str::trim);
+    let ipv4 = ipv4_statistic(node, "Icmp:", "OutRedirects")?;
+    let ipv6 = ipv6_statistic(node, "dev_snmp6/cbr0", "Icmp6OutRedirects")?;
     ensure!(
-        ipv4 == Some("0") && ipv6 == Some("0"),
-        "{} has sent redirects: {ipv4:?} in IPv4, {ipv6:?} in IPv6",
+        ipv4 == 0 && ipv6 == 0,
+        "{} has sent redirects: {ipv4} in IPv4, {ipv6} in IPv6",
         node.name()
     );
     Ok(())
+}
+
+/// The number of packets that the node's IP stack has forwarded.
+pub fn routed_packets(node: &Node) -> Result<u64> {
+    let ipv4 = ipv4_statistic(node, "Ip:", "ForwDatagrams")?;
+    Ok(ipv4 + ipv6_statistic(node, "snmp6", "Ip6OutForwDatagrams")?)
+}
+
+/// In `/proc/net/snmp`, each group has a row of names and a row of values.
+fn ipv4_statistic(node: &Node, group: &str, name: &str) -> Result<u64> {
+    let table = network_statistics(node, "snmp")?;
+    let mut rows = table.lines().filter(|line| line.starts_with(group));
+    let names = rows.next().context("no names")?.split(' ');
+    let values = rows.next().context("no values")?.split(' ');
+    let column = names.zip(values).find(|(found, _)| *found == name);
+    Ok(column.with_context(|| format!("no {name}"))?.1.parse()?)
+}
+
+fn ipv6_statistic(node: &Node, file: &str, name: &str) -> Result<u64> {
+    let table = network_statistics(node, file)?;
+    let value = table.lines().find_map(|line| line.strip_prefix(name));
+    Ok(value
+        .with_context(|| format!("no {name}"))?
+        .trim()
+        .parse()?)
 }
 
 /// The content of a file in the node's `/proc/net`.

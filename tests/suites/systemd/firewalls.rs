@@ -229,7 +229,9 @@ fn others_keep_what_they_had(kind: &Kind) -> Result {
     host.sh(&script(kind.start, HOST))?;
     let expect_containers = |host: &Host, twin: &Machine, stage: &str| -> Result {
         let fetch = "busybox wget -q -O - http://";
-        expect_page(host, &format!("{} {fetch}web", kind.exec), "web").context(stage.to_owned())?;
+        let fetch_web = || expect_page(host, &format!("{} {fetch}web", kind.exec), "web");
+        host.wait_for_open_pairs(fetch_web)
+            .context(stage.to_owned())?;
         expect_page(&first, &format!("docker exec web {fetch}api"), "api")
             .context(stage.to_owned())?;
         expect_page(&first, &format!("{fetch}192.0.1.{HOST}:8080"), "api")

@@ -149,6 +149,18 @@ impl Host {
         serde_json::from_str(&output.stdout).with_context(|| format!("{output:?}"))
     }
 
+    /// Repeats `traffic` until the host has forwarded further packets of open pairs.
+    pub fn wait_for_open_pairs(&self, traffic: impl Fn() -> Result) -> Result {
+        let before = self.status()?["fast_path"]["open_packets"].as_u64();
+        wait::until(TIMEOUT, "packets of open pairs", || {
+            traffic()?;
+            let state = &self.status()?["fast_path"];
+            let has_forwarded = state["open_packets"].as_u64() > before.max(Some(0));
+            ensure!(state["open_pairs"] == true && has_forwarded, "{state:#}");
+            Ok(())
+        })
+    }
+
     /// Waits until the node is ready and has this many established peers.
     pub fn wait_ready(&self, peers: usize) -> Result {
         let ready = wait::until(TIMEOUT, "readiness", || {

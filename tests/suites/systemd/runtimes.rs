@@ -159,6 +159,15 @@ fn reach_each_other_by_name(docker_system: &'static str, network: &str) -> Resul
     report("Nomad has accepted the job");
     expect_pages(&docker, &podman, &nomad)?;
     report("all reach each other by name");
+    // Only the job's port is not published, which would keep its packets on the slow path.
+    for (host, client, exec) in [
+        (&docker, &docker, "docker exec web"),
+        (&podman, &podman, "podman exec api"),
+        (&nomad, &podman, "podman exec api"),
+    ] {
+        let fetch = format!("{exec} busybox wget -q -O - http://shop");
+        host.wait_for_open_pairs(|| expect_page(client, &fetch, "shop"))?;
+    }
     let reached = docker.sh(&format!(r#"for address in $(heddle networks | grep '^{network} ' | grep -o ' 10\.[0-9.]*'); do
             docker run --rm --network heddle busybox busybox ping -c 1 -W 2 $address | grep -o '[01] packets received'; done"#))?;
     assert_eq!(

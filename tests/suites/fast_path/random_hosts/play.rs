@@ -165,7 +165,7 @@ impl<'a> Player<'a> {
         let make_busy =
             || (0..ROUND_TRIPS).try_for_each(|_| connection.round_trip(&ROUND_TRIP_PAYLOAD));
         match self.offload {
-            Offload::Disabled => connection.round_trip(&ROUND_TRIP_PAYLOAD),
+            Offload::Unneeded => connection.round_trip(&ROUND_TRIP_PAYLOAD),
             Offload::Prevented => make_busy(),
             Offload::Possible => {
                 make_busy()?;

@@ -80,8 +80,8 @@ pub struct Change {
 /// What the first node does with a busy flow.
 #[derive(Clone, Copy, Debug)]
 pub enum Offload {
-    /// The node has no fast path.
-    Disabled,
+    /// The node has no fast path, or the flow may belong to an open pair.
+    Unneeded,
     /// An obstacle keeps all flows on the slow path.
     Prevented,
     /// The flow may stay on the slow path, or its path cannot be observed.

@@ -163,10 +163,11 @@ impl<'a> Testbed<'a> {
         Ok(testbed)
     }
 
-    /// Waits until the pods have the programs, and starts the busy flow.
+    /// Waits until the pods have the programs, closes their open pairs, and starts the busy flow.
     pub fn keep_busy(&mut self) -> Result {
         for (member, pods) in self.cluster.members.iter().zip([3, 1, 1]) {
             wait_for_links(member, pods)?;
+            member.close_open_pairs()?;
         }
         self.busy_flow = Some(BusyFlow::start(
             self.member(),

@@ -14,8 +14,11 @@ use super::{TIMEOUT, bind, expect_reported, expect_traced};
 
 const LIMIT: u16 = 50;
 
+/// The limit counts conntrack entries, and the connections of open pairs have none.
 fn cluster() -> Result<Cluster> {
-    Cluster::fixed(&format!("max_connections_per_pod = {LIMIT}"))
+    let cluster = Cluster::fixed(&format!("max_connections_per_pod = {LIMIT}"))?;
+    cluster.members[0].close_open_pairs()?;
+    Ok(cluster)
 }
 
 /// Creates `count` conntrack entries.

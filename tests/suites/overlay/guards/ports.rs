@@ -237,10 +237,10 @@ pub fn guards_can_be_disabled() -> Result {
     socket.send_to(b"hdl?12345678", ("192.0.1.12", PROBE))?;
     uninterrupted(|| socket.recv(&mut [0; 64])).context("no reply to a probe")?;
     let rules = sh(first.node.space(), "nft list table inet heddle")?;
-    // Ignore the rules that drop the node's own ICMP redirects, the fast path's notices and VXLAN
-    // packets from a lost address: they are not guards.
+    // Ignore the rules that drop the node's own ICMP redirects, and VXLAN packets from a lost
+    // address: they are not guards.
     let drops = |line: &&str| {
-        let is_own = ["redirect", "pkttype != host", "type != local"]
+        let is_own = ["redirect", "type != local"]
             .iter()
             .any(|text| line.contains(text));
         line.split_whitespace().any(|word| word == "drop") && !is_own
