@@ -144,9 +144,9 @@ impl<'a> Evaluator<'a> {
     /// Writes bytes starting at `register`, and clears the registers after them. The parts of a key
     /// are loaded in order, so those registers only hold stale values.
     fn write(&mut self, register: Register, bytes: &[Byte]) {
-        let targets = self.registers.iter_mut().skip(register);
-        for (position, target) in targets.enumerate() {
-            *target = bytes.get(position).copied().unwrap_or(Byte::known(0));
-        }
+        let targets = self.registers.get_mut(register..).unwrap_or_default();
+        let (written, rest) = targets.split_at_mut(bytes.len().min(targets.len()));
+        written.copy_from_slice(&bytes[..written.len()]);
+        rest.fill(Byte::known(0));
     }
 }

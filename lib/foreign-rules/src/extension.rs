@@ -56,7 +56,7 @@ const PORT_RANGES_LENGTH: usize = 8;
 
 /// Translates a match to steps. An unknown or undecodable match counts as a per-packet effect.
 pub(super) fn condition(name: &str, revision: u32, info: &[u8]) -> Vec<Step> {
-    const XT_RPFILTER_INVERT: u8 = 1 << 2;
+    const XT_RPFILTER_INVERT: u8 = 1 << 3;
     let steps = match name {
         "comment" => Some(vec![Step::Comment(text(info))]),
         "addrtype" => Some(address_type(revision, info)),

@@ -208,7 +208,7 @@ fn search_rule<'a>(
 ) -> RuleOutcome<'a> {
     let mut evaluator = Evaluator::new(view);
     for step in rule {
-        if let Some(need) = need_of(step).filter(|_| evaluator.truth != Truth::Never) {
+        if let Some(need) = need_of(step) {
             return Err(need);
         }
         // An effect such as `limit` may end the rule, so the later verdicts are uncertain.
@@ -216,6 +216,9 @@ fn search_rule<'a>(
             evaluator.require(Truth::Varying);
         }
         evaluator.execute(step);
+        if evaluator.truth == Truth::Never {
+            break;
+        }
     }
     Ok(evaluator.verdicts)
 }

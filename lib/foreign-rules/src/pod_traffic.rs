@@ -55,45 +55,35 @@ impl PodTraffic<'_> {
     /// The part of [`crate::Ruleset::pair_rule`] for one base chain.
     pub(super) fn evaluate(&self, base: &BaseChain, read: ChainReader<'_>) -> Result<Findings> {
         let pod = Interface::any_pod_link();
+        let mut paths = vec![(&pod, &pod)];
+        for link in self.links {
+            paths.extend([(&pod, link), (link, &pod)]);
+        }
         let mut flows = Vec::new();
         for &range in self.ranges {
-            let remote = self
-                .links
-                .iter()
-                .flat_map(|link| [(&pod, link), (link, &pod)]);
-            for (from, to) in remote.chain([(&pod, &pod)]) {
-                flows.extend(
-                    tcp_and_udp(range.ip(), from, to, self.bridge).map(|flow| (range, flow)),
-                );
+            for (from, to) in &paths {
+                let on_path = tcp_and_udp(range.ip(), from, to, self.bridge);
+                flows.extend(on_path.map(|flow| (range, flow)));
             }
         }
         let mut pairs = Vec::new();
         let mut translated = Vec::new();
         for (range, flow) in &flows {
-            let peers = self
-                .ranges
-                .iter()
-                .filter(|peer| peer.is_ipv4() == range.is_ipv4());
+            let is_same_family = |peer: &&IpNetwork| peer.is_ipv4() == range.is_ipv4();
+            let peers = self.ranges.iter().filter(is_same_family);
             for view in flow.views(base) {
-                let packets = |source, destination, state| PodView {
-                    view,
-                    source,
-                    destination,
-                    state,
-                };
                 for &state in states(base) {
-                    let to_peer = |&peer| packets(Some(*range), Some(peer), state);
+                    let to_peer = |&peer| PodView::new(view, Some(*range), Some(peer), state);
                     pairs.extend(peers.clone().map(to_peer));
                 }
                 // Replies look like those of a pair if one end is a pod, and NAT makes the other
                 // end a pod, too.
-                match base.hook {
-                    PREROUTING if base.is_nat => translated.push(packets(Some(*range), None, None)),
-                    POSTROUTING if base.is_nat => {
-                        translated.push(packets(None, Some(*range), None))
-                    }
-                    _ => {}
-                }
+                let (source, destination) = match base.hook {
+                    PREROUTING if base.is_nat => (Some(*range), None),
+                    POSTROUTING if base.is_nat => (None, Some(*range)),
+                    _ => continue,
+                };
+                translated.push(PodView::new(view, source, destination, None));
             }
         }
         let mut findings = per_packet::evaluate(base, pairs, Question::Acts, read)?;
@@ -141,12 +131,7 @@ pub(super) fn evaluate_bridge(base: &BaseChain, read: ChainReader<'_>) -> Result
     let families = [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
     let flows = families.map(|family| tcp_and_udp(family, &pod, &pod, &bridge));
     let views = flows.iter().flatten().flat_map(|flow| flow.views(base));
-    let views = views.map(|view| PodView {
-        view,
-        source: None,
-        destination: None,
-        state: None,
-    });
+    let views = views.map(|view| PodView::new(view, None, None, None));
     per_packet::evaluate(base, views, Question::Acts, read)
 }
 
@@ -198,20 +183,30 @@ struct PodView<'a> {
     destination: Option<IpNetwork>,
     /// The bit of `ct state`; `None` for any state.
     state: Option<u32>,
+    /// Built only once, because the `firewall` plugin's rules read it four times for each pod.
+    network_header: Vec<Byte>,
 }
 
-impl PodView<'_> {
-    fn network_header(&self) -> Vec<Byte> {
-        let layout = IpHeader::of(IpFamily::of(self.view.flow.packets.source));
-        let mut bytes = self
-            .view
-            .load(&Field::Header(Header::Network, 0, layout.source));
-        for range in [self.source, self.destination] {
-            bytes.extend(
-                range.map_or_else(|| vec![Byte::VARYING; layout.address_length], any_address),
-            );
+impl<'a> PodView<'a> {
+    fn new(
+        view: View<'a>,
+        source: Option<IpNetwork>,
+        destination: Option<IpNetwork>,
+        state: Option<u32>,
+    ) -> Self {
+        let layout = IpHeader::of(IpFamily::of(view.flow.packets.source));
+        let mut network_header = view.load(&Field::Header(Header::Network, 0, layout.source));
+        let unknown = || vec![Byte::VARYING; layout.address_length];
+        for range in [source, destination] {
+            network_header.extend(range.map_or_else(unknown, any_address));
         }
-        bytes
+        Self {
+            view,
+            source,
+            destination,
+            state,
+            network_header,
+        }
     }
 
     /// The index or the name of the link that leads to `end`.
@@ -236,17 +231,23 @@ impl Packets for PodView<'_> {
         let is_pair = self.source.is_some() && self.destination.is_some();
         match (field, self.state) {
             (Field::Header(Header::Network, offset, length), _) => {
-                let mut bytes: Vec<_> = self.network_header().into_iter().skip(*offset).collect();
+                let mut bytes = self
+                    .network_header
+                    .get(*offset..)
+                    .unwrap_or_default()
+                    .to_vec();
                 bytes.resize(*length, Byte::VARYING);
                 bytes
             }
-            (
-                Field::Header(Header::Link, ..)
-                | Field::EtherType
-                | Field::Family
-                | Field::Protocol,
-                _,
-            ) => self.view.load(field),
+            (Field::Header(Header::Link, offset, _), _) => {
+                let mut bytes = self.view.load(field);
+                if let (0, Some(first)) = (offset, bytes.first_mut()) {
+                    // The destination is a unicast address.
+                    *first = Byte::known(0).with_varying(0xfe);
+                }
+                bytes
+            }
+            (Field::EtherType | Field::Family | Field::Protocol, _) => self.view.load(field),
             (Field::InputIndex | Field::InputName, _) => {
                 self.link(field, self.view.input, self.source)
             }
