@@ -4,7 +4,7 @@
 # The suites whose cases depend on features that some kernels lack.
 KERNEL_SUITES := bridge doctor encryption fast_path flows join links missing_modules multicast network_policy networks overlay portmap trace without_ipv6
 # A complete run leaves out these cases. They take minutes in an emulated machine, and common kernels have their features.
-SLOW_CASES := random_hosts:: short_connections:: gigabytes differential:: diagnosis:: rules_of_every_proxy_mode tap:: macvlan::add_is_undone macvlan::del_ macvlan::concurrent macvlan::check
+SLOW_CASES := random_hosts:: open_oracle:: gigabytes differential:: diagnosis:: rules_of_every_proxy_mode tap:: macvlan::add_is_undone macvlan::del_ macvlan::concurrent macvlan::check
 
 # The shipped programs need a third of the time in an emulated processor.
 test-kernels: RUNNER = $(AS_ROOT) $(CURDIR)/tests/kernels/boot.sh

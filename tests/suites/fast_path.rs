@@ -12,15 +12,16 @@ mod icmp_errors;
 mod loading;
 mod new_connections;
 mod observers;
+mod open_oracle;
 pub mod open_pairs;
 mod order;
 mod past_the_bridge;
 mod random_hosts;
-mod short_connections;
 mod tracking;
 pub mod traffic;
 mod translation;
 mod tunnel;
+mod verdicts;
 
 use lab::overlay::NEEDS;
 use lab::{Case, Need, cases};
@@ -42,8 +43,8 @@ pub fn cases() -> Vec<Case> {
         differential::random_connections_behave_as_on_the_slow_path,
         random_hosts::few_seeds_behave_as_on_the_slow_path: random_hosts::NEEDS,
         random_hosts::many_seeds_behave_as_on_the_slow_path: random_hosts::NEEDS,
-        short_connections::few_seeds_behave_as_on_the_slow_path: short_connections::NEEDS,
-        short_connections::many_seeds_behave_as_on_the_slow_path: short_connections::NEEDS,
+        open_oracle::few_seeds_behave_as_on_the_slow_path: open_oracle::NEEDS,
+        open_oracle::many_seeds_behave_as_on_the_slow_path: open_oracle::NEEDS,
         tracking::resets_close_entries_after_gigabytes,
         tracking::idle_connections_keep_their_timeout_across_a_restart,
         tracking::stray_resets_and_silent_peers_are_recognised,
@@ -105,5 +106,6 @@ pub fn cases() -> Vec<Case> {
         forwarding::filters_of_others_see_each_packet: [Need::Matchall],
     ];
     cases.extend(open_pairs::cases(&needs));
+    cases.extend(verdicts::cases());
     cases
 }
