@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// The fast path: lets packets of busy pod connections bypass the bridge, netfilter and routing.
+// The fast path: lets packets of pods bypass the bridge, netfilter and routing.
 //
 // `replay_*` sees each packet on arrival, and `learn_*` sees it again when it leaves after the slow
 // path. `learn_*` reports busy flows to the daemon. If neither conntrack nor one of the host's
@@ -8,6 +8,10 @@
 // mark and priority. For one second, `replay_*` does the same to matching packets of the flow,
 // including NAT. The next packet takes the slow path again, so that changed routes and rules take
 // effect and the conntrack entry does not expire.
+//
+// On plain hosts, two containers that may reach each other on every port are an *open pair*. Their
+// packets need no flow table: open.h forwards them by their addresses, from the first packet on.
+// Of the remaining packets, those that a pod sends to its gateway skip at least the bridge.
 //
 // The daemon can also enable a shortcut (tunnel.h) through the `permit` variable. Packets of all
 // connections then bypass the VXLAN devices, using outer headers that are cached per peer, also for
@@ -54,6 +58,7 @@
 #include "fast_path/rates.h"
 #include "fast_path/tunnel.h"
 #include "fast_path/forward.h"
+#include "fast_path/open.h"
 #include "fast_path/learn.h"
 #include "fast_path/replay.h"
 
@@ -80,8 +85,10 @@ SEC("classifier") int learn_inbound(struct __sk_buff *skb)
 	__u32 ticket = skb->tc_index & TICKET;
 	struct scratch *scratch = own_scratch();
 	change_bits(skb, OWN_BITS, 0);
-	if (scratch && ticket)
-		learn(skb, scratch, ticket, POD_LINK);
+	if (!scratch || !ticket)
+		return TC_ACT_UNSPEC;
+	leave(&scratch->host, ticket);
+	learn(skb, scratch, ticket, POD_LINK);
 	return TC_ACT_UNSPEC;
 }
 

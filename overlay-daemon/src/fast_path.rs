@@ -1,8 +1,15 @@
-//! The fast path: eBPF programs that forward busy pod connections past the bridge, netfilter and
-//! routing, much like the kernel's flowtable. `bpf/fast_path.c` describes the programs. Once the
-//! daemon exits, all packets take the slow path.
+//! The fast path: eBPF programs that forward the pods' packets past the bridge, netfilter and
+//! routing. `bpf/fast_path.c` describes the programs. Once the daemon exits, all packets take the
+//! slow path.
 //!
-//! # The life of a connection
+//! # Open pairs
+//!
+//! On plain hosts, two containers that may reach each other on every port are an *open pair*. The
+//! programs forward their packets without any state for connections, while they have the daemon's
+//! *lease*. The daemon grants it if nothing on the host can treat one such packet differently from
+//! another. The lease also lets the frames of other connections skip the bridge, on Kubernetes too.
+//!
+//! # The life of any other connection
 //!
 //! 1. It starts on the slow path. The programs count its packets, and report it when it is busy.
 //! 2. The daemon looks for an *obstacle*: a rule or setting of the host that must see each packet.
@@ -24,13 +31,15 @@
 //! cache. First, a path is learned only from a packet that has passed the *barriers*, the routes
 //! and rules that drop unencrypted packets. Second, the programs never cache an unencrypted link
 //! for an address in the cluster CIDRs. With `"auto"`, the overlay clears the cache whenever a peer
-//! starts to need encryption. With encryption, the shortcut is off.
+//! starts to need encryption, and revokes the lease. An open pair's packets must arrive and leave on
+//! the link of the overlay's route. With encryption, the shortcut is off.
 //!
 //! # Layout
 //!
 //! - `programs`: loads the programs; `links`: the thread that attaches them
 //! - `leftovers`: removes what a killed daemon of release 0.7.0 has left
-//! - `maps`, `shortcut_maps`, `layout`: the data that the daemon shares with the programs
+//! - `lease`: the thread that grants the lease; `members`: the open pairs
+//! - `maps`, `member_maps`, `shortcut_maps`, `layout`: the data that the daemon shares with the programs
 //! - `shared`: lets other features clear the flow table's paths
 //! - `connections`: the thread for steps 2, 3 and 5; `kernel`: its access to the real kernel
 //! - `obstacles`, `shortcut`: what prevents an offload, and what prevents the shortcut
@@ -44,9 +53,12 @@ mod correction;
 mod dns_clients;
 mod kernel;
 mod layout;
+mod lease;
 mod leftovers;
 mod links;
 mod maps;
+mod member_maps;
+mod members;
 mod obstacles;
 mod padding;
 mod programs;
@@ -56,10 +68,18 @@ mod shortcut;
 mod shortcut_maps;
 mod throttle;
 
+use std::net::IpAddr;
+
+use axum::extract::{self, Path};
+use axum::routing::get;
+use axum::{Json, Router};
 use base::spawn_thread;
+use netlink::nft::Table;
 use node_api::Problem;
 use node_api::config::{Config, FastPath};
+use node_api::socket::networks::OPEN_PAIR_PATH;
 use node_api::status::{FastPathState, Status};
+use node_host::tables::OPEN_PAIRS_TABLE;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -68,18 +88,22 @@ use tracing::{info, warn};
 use self::connections::Connections;
 pub use self::dns_clients::DnsClients;
 use self::kernel::FastPathKernel;
+use self::lease::{LeaseInputs, Leases};
 use self::links::Links;
+pub use self::members::SharedMembers;
 use self::obstacles::ObstacleFinder;
 use self::programs::{Maps, Programs};
 pub use self::shared::SharedFlowTable;
 use self::shortcut_maps::{PeerCache, ShortcutMap};
 use crate::core::produces;
 use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
+use crate::nft::delete_table;
 use crate::overlay::{OverlayReport, RouteCache};
+use crate::system::waker::Waker;
 
-produces!(FastPathFeature: Availability, DnsClients, SharedFlowTable, Option<FastPathState>);
+produces!(FastPathFeature: Availability, DnsClients, SharedFlowTable, SharedMembers, Option<FastPathState>);
 
-/// Publishes [`Availability`] and [`SharedFlowTable`] for other features.
+/// Publishes [`Availability`], [`SharedFlowTable`] and [`SharedMembers`] for other features.
 #[derive(Debug)]
 pub struct FastPathFeature;
 
@@ -121,12 +145,38 @@ impl Feature for FastPathFeature {
             metrics.gauge("fast_path_connections", help, state.connections);
             let help = "Packets that the fast path has forwarded";
             metrics.counter("fast_path_packets", help, state.packets);
+            let help = "Whether the fast path forwards open pairs";
+            metrics.gauge("fast_path_open_pairs", help, usize::from(state.open_pairs));
+            let help = "Packets of open pairs that the fast path has forwarded";
+            metrics.counter("fast_path_open_packets", help, state.open_packets);
         }
+    }
+
+    fn tables(&self) -> &'static [Table] {
+        &[OPEN_PAIRS_TABLE]
+    }
+
+    fn routes(&self) -> Router<State> {
+        let path = format!("{OPEN_PAIR_PATH}/{{source}}/{{destination}}/{{protocol}}/{{port}}");
+        Router::new().route(&path, get(is_open_pair))
     }
 
     fn cleanup(&self, config: &Config, cleanup: &mut Cleanup) {
         cleanup.record("the fast path's programs", leftovers::remove(config));
+        let name = format!("nftables table inet {}", OPEN_PAIRS_TABLE.name);
+        cleanup.record(name, delete_table(OPEN_PAIRS_TABLE));
     }
+}
+
+/// Answers whether packets to a port take the path of open pairs.
+async fn is_open_pair(
+    extract::State(state): extract::State<State>,
+    Path((source, destination, protocol, port)): Path<(IpAddr, IpAddr, u8, u16)>,
+) -> Json<bool> {
+    let members = state.shared::<SharedMembers>();
+    let members = members.lock();
+    let is_open = members.has_open_pairs() && members.is_open([source, destination]);
+    Json(is_open && !members.is_published(destination, (protocol, port)))
 }
 
 /// Whether the links of new pods have to be prepared for the fast path.
@@ -172,7 +222,7 @@ fn start(config: &Config, state: &State) -> Result<Availability, Problem> {
     }
 }
 
-/// Starts the thread that attaches the programs to links, and the one that offloads connections.
+/// Starts the threads that attach the programs, grant the lease, and offload connections.
 fn start_threads(
     config: &Config,
     state: &State,
@@ -182,7 +232,10 @@ fn start_threads(
     let flow_table = state.shared::<SharedFlowTable>();
     let shortcut = ShortcutMap::new(maps.shortcut).map_err(start_problem)?;
     let peers = PeerCache::new(maps.peers).map_err(start_problem)?;
-    clear_caches_with_routes(state, flow_table.clone(), peers);
+    let lease = LeaseInputs::new(Waker::new().map_err(start_problem)?);
+    let members = state.shared::<SharedMembers>();
+    members.lock().load(maps.members, lease.waker.clone());
+    clear_caches_with_routes(state, peers);
 
     let publisher = Publisher(state.output());
     publisher.0.send_replace(Some(FastPathState::default()));
@@ -191,29 +244,52 @@ fn start_threads(
         state.encryption(),
         state.watch(),
         programs,
+        lease.clone(),
         publisher.clone(),
     )
     .map_err(start_problem)?;
 
-    let own_tables = state.tables().map(|table| table.name).collect();
-    let obstacles = ObstacleFinder::new(config, state.encryption(), own_tables, state.shared())
-        .map_err(start_problem)?;
-    let kernel = FastPathKernel::new(config, obstacles, maps.reports, shortcut, flow_table)
-        .map_err(start_problem)?;
+    let obstacles = || {
+        let own_tables = state.tables().map(|table| table.name).collect();
+        ObstacleFinder::new(config, state.encryption(), own_tables, state.shared())
+            .map_err(start_problem)
+    };
+    let leases = Leases::new(
+        config,
+        lease.clone(),
+        members,
+        obstacles()?,
+        &state.shared(),
+        publisher.clone(),
+    )
+    .map_err(start_problem)?;
+    let kernel = FastPathKernel::new(
+        config,
+        obstacles()?,
+        maps.reports,
+        shortcut,
+        lease,
+        flow_table,
+    )
+    .map_err(start_problem)?;
     let connections = Connections::new(kernel, config.cluster_cidrs.clone(), publisher);
 
     spawn_thread("fast-path", move || links.run()).map_err(start_problem)?;
+    spawn_thread("fast-path-lease", move || leases.run()).map_err(start_problem)?;
     spawn_thread("fast-path-conns", move || connections.run()).map_err(start_problem)?;
     Ok(())
 }
 
-/// Registers a callback that clears the programs' cached paths and VXLAN headers. The overlay runs
-/// the callback after deleting a route, and before deleting a peer's FDB entry, since the caches
-/// may point to that peer. If the node has WireGuard tunnels, the overlay also runs the callback
-/// after changing a route or its guard rules.
-fn clear_caches_with_routes(state: &State, flow_table: SharedFlowTable, peers: PeerCache) {
+/// Registers a callback that revokes the lease, and clears the programs' cached paths and VXLAN
+/// headers. The overlay runs the callback after deleting a route, and before deleting a peer's FDB
+/// entry, since the caches may point to that peer. If the node has WireGuard tunnels, the overlay
+/// also runs the callback after changing a route or its guard rules.
+fn clear_caches_with_routes(state: &State, peers: PeerCache) {
+    let flow_table = state.shared::<SharedFlowTable>();
+    let members = state.shared::<SharedMembers>();
     let peers = Mutex::new(peers);
     state.shared::<RouteCache>().register(move || {
+        members.lock().revoke();
         flow_table.clear();
         peers.lock().clear();
     });

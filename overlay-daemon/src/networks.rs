@@ -41,9 +41,10 @@ use netlink::nft::Table;
 use node_api::Problem;
 use node_api::config::Config;
 use node_host::tables::NETWORKS_TABLE;
+use policy::isolation::PairChanges;
 
 use self::event_loop::{EventLoop, NetworkRequest, RulesProblem};
-use self::host::LinuxHost;
+use self::host::{Host, LinuxHost};
 use crate::core::conditions::{Conditions, Impact};
 use crate::core::{Cleanup, Context, Error, Feature, State, produces};
 use crate::nft::delete_table;
@@ -70,6 +71,7 @@ impl Feature for NetworksFeature {
             for table in self.tables() {
                 delete_table(*table).map_err(Problem::from)?;
             }
+            LinuxHost::new(&context.state).set_open_pairs(Some(PairChanges::default()));
         }
         Ok(())
     }

@@ -17,3 +17,4 @@ pub(crate) mod readiness;
 pub mod sockets;
 pub mod tcx;
 pub mod vpn;
+pub mod waker;

@@ -61,6 +61,7 @@ use cni::{Plugin, netavark};
 
 pub use self::maintenance::repair;
 use self::maintenance::vanished::{self, AfterCleanup};
+pub use self::portmap::published_targets;
 use self::shared::{call_metrics, link_removal, records};
 
 /// The plugins by `type`. Each is also available as `heddle-<type>`.

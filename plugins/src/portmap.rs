@@ -34,6 +34,7 @@ use netlink::features::{CONNTRACK, DNAT, FIB, MASQUERADE};
 pub use self::description::describe;
 pub use self::ipvs::exempt_ipvs_services;
 use self::plan::Plan;
+pub use self::table::published_targets;
 use crate::shared::error::Failures;
 use crate::shared::features;
 use crate::shared::lock::Lock;

@@ -140,6 +140,10 @@ fn facts(status: &Status) -> Vec<Line> {
             fast_path.links, fast_path.connections, fast_path.packets
         );
         lines.push(("fast path", counts));
+        if fast_path.open_pairs {
+            let packets = fast_path.open_packets;
+            lines.push(("open pairs", format!("active, {packets} packets")));
+        }
     }
     lines
 }
@@ -170,8 +174,14 @@ fn internals(status: &Status) -> Vec<Line> {
         for obstacle in fast_path.obstacles.iter().chain(&fast_path.link_obstacles) {
             lines.push(("slow path", obstacle.clone()));
         }
-        if let Some(obstacle) = &fast_path.shortcut_obstacle {
-            lines.push(("shortcut", format!("off, because {obstacle}")));
+        for (path, obstacle) in [
+            ("open pairs", &fast_path.open_pairs_obstacle),
+            ("past bridge", &fast_path.bridge_obstacle),
+            ("shortcut", &fast_path.shortcut_obstacle),
+        ] {
+            if let Some(obstacle) = obstacle {
+                lines.push((path, format!("off, because {obstacle}")));
+            }
         }
     }
     lines

@@ -181,6 +181,16 @@ impl Handle {
         Ok(found)
     }
 
+    /// The entries with ports, of both address families, that `is_wanted` selects.
+    pub fn connections_where(
+        &mut self,
+        is_wanted: impl Fn(&Connection) -> bool,
+    ) -> Result<Vec<Connection>> {
+        self.0.dump(GET, &ALL_ENTRIES, "connections", |_, payload| {
+            Ok(parse(payload)?.filter(&is_wanted))
+        })
+    }
+
     /// Returns the entries of both address families that `is_wanted` selects, in a single scan of
     /// the table. Equivalent to `conntrack -L`.
     ///

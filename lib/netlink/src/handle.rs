@@ -237,6 +237,12 @@ impl Handle {
         rule::list_by_destination(&mut self.0)
     }
 
+    /// The routing rules that may apply to unmarked packets, except for
+    /// [`Self::destination_rules`].
+    pub fn selective_rules(&mut self) -> Result<Vec<rule::SelectiveRule>> {
+        rule::list_selective(&mut self.0)
+    }
+
     /// The routing rules that apply to marked packets from one interface, in evaluation order.
     pub fn mark_rules(&mut self) -> Result<Vec<rule::MarkRule>> {
         rule::list_by_mark(&mut self.0)

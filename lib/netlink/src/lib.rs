@@ -80,4 +80,4 @@ pub use nexthop::Nexthop;
 pub use remedy::netlink_problem;
 pub use request::Request;
 pub use route::{RejectRoute, RejectType, ResolvedRoute, Route, RouteFilter};
-pub use rule::{DestinationRule, MarkRule, SourceRule};
+pub use rule::{DestinationRule, MarkRule, SelectiveRule, SourceRule};

@@ -6,11 +6,12 @@ use std::os::fd::{AsFd, BorrowedFd};
 use ipnetwork::IpNetwork;
 use netlink_packet_core::NLM_F_REPLACE;
 use nix::libc::{
-    RTM_DELLINK, RTM_DELMDB, RTM_DELQDISC, RTM_DELRULE, RTM_GETADDR, RTM_GETNEIGH, RTM_GETROUTE,
-    RTM_NEWADDR, RTM_NEWLINK, RTM_NEWMDB, RTM_NEWNEIGH, RTM_NEWNETCONF, RTM_NEWQDISC, RTM_NEWROUTE,
-    RTM_NEWRULE, RTM_SETLINK, RTNLGRP_IPV4_IFADDR, RTNLGRP_IPV4_NETCONF, RTNLGRP_IPV4_ROUTE,
-    RTNLGRP_IPV4_RULE, RTNLGRP_IPV6_IFADDR, RTNLGRP_IPV6_NETCONF, RTNLGRP_IPV6_ROUTE,
-    RTNLGRP_IPV6_RULE, RTNLGRP_LINK, RTNLGRP_MDB, RTNLGRP_NEIGH, RTNLGRP_NEXTHOP, RTNLGRP_TC,
+    RTM_DELLINK, RTM_DELMDB, RTM_DELQDISC, RTM_DELRULE, RTM_DELTFILTER, RTM_GETADDR, RTM_GETNEIGH,
+    RTM_GETROUTE, RTM_NEWADDR, RTM_NEWLINK, RTM_NEWMDB, RTM_NEWNEIGH, RTM_NEWNETCONF, RTM_NEWQDISC,
+    RTM_NEWROUTE, RTM_NEWRULE, RTM_SETLINK, RTNLGRP_IPV4_IFADDR, RTNLGRP_IPV4_NETCONF,
+    RTNLGRP_IPV4_ROUTE, RTNLGRP_IPV4_RULE, RTNLGRP_IPV6_IFADDR, RTNLGRP_IPV6_NETCONF,
+    RTNLGRP_IPV6_ROUTE, RTNLGRP_IPV6_RULE, RTNLGRP_LINK, RTNLGRP_MDB, RTNLGRP_NEIGH,
+    RTNLGRP_NEXTHOP, RTNLGRP_TC,
 };
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
@@ -117,6 +118,24 @@ impl Monitor {
     /// link.
     pub fn links_and_qdiscs() -> Result<Self> {
         Self::subscribe(&[RTNLGRP_LINK, RTNLGRP_TC], link_event)
+    }
+
+    /// Subscribes to routes, routing rules, nexthops and links. Reports a change of a queueing
+    /// discipline or a filter as a change to its link.
+    pub fn paths() -> Result<Self> {
+        let groups = [
+            RTNLGRP_LINK,
+            RTNLGRP_TC,
+            RTNLGRP_IPV4_ROUTE,
+            RTNLGRP_IPV6_ROUTE,
+            RTNLGRP_IPV4_RULE,
+            RTNLGRP_IPV6_RULE,
+            RTNLGRP_NEXTHOP,
+        ];
+        Self::subscribe(&groups, |message| match message.kind {
+            RTM_NEWQDISC..=RTM_DELTFILTER => link_index(message).map(Event::Link),
+            _ => any_event(message),
+        })
     }
 
     /// Subscribes to links, and to neighbours and FDB and MDB entries, in the network namespace of

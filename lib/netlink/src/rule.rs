@@ -4,6 +4,7 @@
 mod destination;
 mod mark;
 pub(crate) mod message;
+mod selective;
 
 use base::IpFamily;
 use ipnetwork::IpNetwork;
@@ -14,6 +15,8 @@ pub(crate) use self::destination::list as list_by_destination;
 pub use self::mark::MarkRule;
 pub(crate) use self::mark::list as list_by_mark;
 use self::message::{Change, ListedRule};
+pub use self::selective::SelectiveRule;
+pub(crate) use self::selective::list as list_selective;
 use crate::error::Result;
 use crate::request::Request;
 use crate::socket::Socket;

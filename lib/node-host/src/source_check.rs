@@ -29,6 +29,14 @@ pub fn dropping_ports(nft: &mut Handle) -> netlink::Result<BTreeMap<String, u64>
     Ok(counts.collect())
 }
 
+/// The port, MAC and address of each source that the pods own.
+pub fn own_sources(nft: &mut Handle) -> netlink::Result<Vec<(String, Mac, IpAddr)>> {
+    let mut elements = nft.elements(TABLE, "sources4")?;
+    elements.extend(nft.elements(TABLE, "sources6")?);
+    let keys = elements.iter().map(|element| &element.key);
+    Ok(keys.filter_map(Key::as_interface_source).collect())
+}
+
 /// Whether a bridge port lets through ordinary packets with this source MAC and address. Performs
 /// the same lookups as the table's rules.
 pub fn accepts(nft: &mut Handle, port: &str, mac: Mac, source: IpAddr) -> netlink::Result<bool> {

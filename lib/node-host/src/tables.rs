@@ -16,3 +16,5 @@ pub const SERVICES_TABLE: Table = Table::new(Family::Inet, "heddle_services");
 pub const FLOWS_TABLE: Table = Table::new(Family::Inet, "heddle_flows");
 /// The table that drops unencrypted packets.
 pub const ENCRYPTION_TABLE: Table = Table::new(Family::Inet, "heddle_encryption");
+/// The table that lets connections of open pairs return to the slow path.
+pub const OPEN_PAIRS_TABLE: Table = Table::new(Family::Inet, "heddle_open_pairs");

@@ -11,15 +11,18 @@
 //!
 //! The *topology* holds the cluster's address ranges and its nodes' addresses.
 
+mod classes;
 pub(crate) mod objects;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use base::{PortList, Protocol};
 
+use self::classes::Classes;
+pub use self::classes::{Class, DEFAULT_CLASS, PairChanges};
 pub use self::objects::{
     INTERNAL_NETWORK, NO_COMMON_NETWORK, PORT_NOT_ALLOWED, Resident, Topology, UNACKNOWLEDGED,
     is_network_rule,
@@ -43,12 +46,14 @@ pub struct Isolation {
     /// Keyed by the policy name that appears in their rules.
     policies: BTreeMap<Arc<str>, ClusterNetworkPolicy>,
     topology: Topology,
+    classes: Classes,
 }
 
 impl Isolation {
     /// Adds, replaces or removes the resident at `address`, which doubles as its pod's UID. The
     /// policies depend only on the local residents, and are rederived by the next `take_changes`.
     pub fn set_resident(&mut self, address: IpAddr, resident: Option<Resident>) {
+        self.classes.set_resident(address, resident.as_ref());
         match &resident {
             Some(resident) => self.compiler.set_pod(objects::pod(address, resident)),
             None => self.compiler.remove_pod(&address.to_string()),
@@ -81,6 +86,21 @@ impl Isolation {
             self.is_outdated = false;
         }
         self.compiler.take_changes()
+    }
+
+    /// How the open pairs have changed since the last call. Call it after [`Self::take_changes`].
+    pub fn take_pair_changes(&mut self) -> PairChanges {
+        let residents = self.local.values();
+        let unaware: BTreeSet<&String> = residents
+            .flat_map(|resident| &resident.unaware_nodes)
+            .collect();
+        let cidrs = unaware
+            .into_iter()
+            .filter_map(|node| self.topology.node_cidrs.get(node));
+        PairChanges {
+            unaware_subnets: cidrs.flatten().copied().collect(),
+            ..self.classes.take_changes(&self.port_lists())
+        }
     }
 
     /// Derives the policies from the topology and the local residents, and passes the changed ones

@@ -81,7 +81,7 @@ static __always_inline int transmit(struct __sk_buff *skb, struct way *way, __u3
 static __always_inline int forward(struct __sk_buff *skb, struct scratch *scratch, struct way *way, __u8 is_from_pod)
 {
 	struct packet *packet = &scratch->packet;
-	if (rewrite(skb, packet, way))
+	if (rewrite(skb, packet, &way->leaving, way->is_routed))
 		return TC_ACT_SHOT;
 	way->fast_packets++;
 	if (packet->flow.protocol == IPPROTO_TCP)

@@ -221,6 +221,78 @@ struct {
 	__uint(max_entries, 65536);
 } reports SEC(".maps");
 
+// What the daemon permits, and until when.
+struct lease {
+	// For forwarding open pairs, and for sending frames past the bridge.
+	__u64 pairs_until;
+	__u64 bridge_until;
+	// The bridge's MAC address, as the first word of `struct frame`, and its index.
+	__u64 gateway;
+	__u32 bridge;
+} lease SEC(".data.lease");
+
+// The address of a local pod, or of any container outside the default network.
+struct member {
+	// The second word of `struct frame`, in the frames that the source check accepts.
+	__u64 ethernet;
+	// Addresses with the same networks have the same class. The default network has class 0.
+	__u32 class;
+	// The pod's bridge port; 0 if the pod is not local.
+	__u32 link;
+	__u32 mtu;
+	__u8 has_published_ports;
+	// Whether packets may skip the host's end of the pod's link.
+	__u8 enters_pod;
+};
+
+// The route to a peer's subnet.
+struct hop {
+	__u32 link;
+	__u16 mtu;
+	__u16 is_vxlan;
+	// Without a family for WireGuard, which has no neighbours.
+	struct bpf_redir_neigh gateway;
+};
+
+// IPv4 addresses are in the last four bytes, as in `struct flow`.
+struct address {
+	__u64 words[2];
+};
+
+struct subnet {
+	__u32 prefix_length;
+	__u32 address[4];
+};
+
+struct endpoint {
+	struct address address;
+	// The port in network byte order, and from the third byte on the protocol.
+	__u64 port;
+};
+
+// Only the daemon writes these maps.
+#define DAEMON_MAP(name, kind, size, key_type, value_type) \
+	struct { \
+		__uint(type, kind); \
+		__uint(map_flags, BPF_F_NO_PREALLOC); \
+		__uint(max_entries, size); \
+		__type(key, key_type); \
+		__type(value, value_type); \
+	} name SEC(".maps")
+DAEMON_MAP(members, BPF_MAP_TYPE_HASH, 32768, struct address, struct member);
+DAEMON_MAP(hops, BPF_MAP_TYPE_LPM_TRIE, 65536, struct subnet, struct hop);
+// The two classes of each open pair, the lower one in the lower half of the key.
+DAEMON_MAP(pairs, BPF_MAP_TYPE_HASH, 32768, __u64, __u8);
+// The targets of published ports. Conntrack must see their replies, to undo the translation.
+DAEMON_MAP(published, BPF_MAP_TYPE_HASH, 16384, struct endpoint, __u8);
+
+struct {
+	__uint(type, BPF_MAP_TYPE_PERCPU_ARRAY);
+	__uint(max_entries, 1);
+	__type(key, __u32);
+	__type(value, __u64);
+} open_packets SEC(".maps");
+
 struct packet {
 	struct frame frame;
 	struct flow flow;
@@ -271,6 +343,13 @@ struct scratch {
 	struct peer peer;
 	struct report report;
 	struct flow key;
+	// Copies of the entries for the packet's addresses, and the keys of open.h's other lookups.
+	struct member source, destination;
+	struct endpoint endpoint;
+	__u64 classes;
+	struct subnet subnet;
+	// Whether the packet belongs to an open pair, but has to take the slow path.
+	__u32 is_held;
 	__u64 mac;
 	__u64 now;
 	// The hash of `packet.flow`.
@@ -282,9 +361,9 @@ struct scratch {
 	__u32 is_known;
 	// The remaining fields persist from one packet to the next.
 	struct last_packet last;
-	// `backlog` tracks the packets that we decapsulated, and `device` the packets that we left
-	// to a VXLAN device.
-	struct queue backlog, device;
+	// `backlog` tracks the packets that we decapsulated, `device` the packets that we left to a
+	// VXLAN device, and `host` the packets of open pairs that we left to the slow path.
+	struct queue backlog, device, host;
 	// Counts the packets that could use the shortcut.
 	struct rate load;
 	// The number of source ports that the VXLAN devices use; 0 until it is known.
@@ -299,9 +378,11 @@ struct {
 	__type(value, struct scratch);
 } scratches SEC(".maps");
 
+// The key of an array with one element.
+static const __u32 first = 0;
+
 static __always_inline struct scratch *own_scratch(void)
 {
-	static const __u32 first = 0;
 	return bpf_map_lookup_elem(&scratches, &first);
 }
 
@@ -312,6 +393,10 @@ static __always_inline struct scratch *own_scratch(void)
 SIZE(permit, 24);
 OFFSET(permit, devices, 8);
 OFFSET(permit, first_port, 16);
+SIZE(lease, 32);
+SIZE(member, 24);
+SIZE(hop, 28);
+SIZE(endpoint, 24);
 SIZE(peer, 136);
 SIZE(flow, 40);
 OFFSET(flow, destination, 16);

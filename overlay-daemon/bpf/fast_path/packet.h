@@ -242,29 +242,29 @@ static __always_inline int translate_transport(struct __sk_buff *skb, struct flo
 
 // Makes the changes that routing and NAT would make, both in the packet and in
 // `packet->frame.headers`. Fails only if the kernel has no memory to copy the headers.
-static __always_inline int rewrite(struct __sk_buff *skb, struct packet *packet, struct way *way)
+static __always_inline int rewrite(struct __sk_buff *skb, struct packet *packet, struct flow *new, __u8 is_routed)
 {
-	struct flow *old = &packet->flow, *new = &way->leaving;
+	struct flow *old = &packet->flow;
 	__u64 difference = 0;
 	if (!is_same_flow(old, new)) {
 		difference = folded(sum_of(new, offsetof(struct flow, ports)) + negated(sum_of(old, offsetof(struct flow, ports))));
 		if (translate_transport(skb, old, new, difference))
 			return -1;
-	} else if (!way->is_routed) {
+	} else if (!is_routed) {
 		return 0;
 	}
 	if (old->is_ipv4) {
 		struct iphdr *ip = &packet->frame.headers.v4.ip;
 		// Incremental update (RFC 1624, equation 3). The sum over the whole header stays
 		// the same.
-		ip->check = negated((__u16)~ip->check + difference + (__u16)~(way->is_routed * bpf_htons(0x0100)));
-		ip->ttl -= way->is_routed;
+		ip->check = negated((__u16)~ip->check + difference + (__u16)~(is_routed * bpf_htons(0x0100)));
+		ip->ttl -= is_routed;
 		ip->saddr = new->source[1] >> 32;
 		ip->daddr = new->destination[1] >> 32;
 		return bpf_skb_store_bytes(skb, ETH_HLEN, ip, sizeof(*ip), 0);
 	}
 	struct ipv6hdr *ip = &packet->frame.headers.v6.ip;
-	ip->hop_limit -= way->is_routed;
+	ip->hop_limit -= is_routed;
 	__builtin_memcpy((__u64 *)&ip->saddr, new, offsetof(struct flow, ports));
 	return bpf_skb_store_bytes(skb, ETH_HLEN, ip, sizeof(*ip), BPF_F_RECOMPUTE_CSUM);
 }

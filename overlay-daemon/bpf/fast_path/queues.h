@@ -39,6 +39,12 @@ static __always_inline void enter(struct __sk_buff *skb, struct scratch *scratch
 	queue->last_ticket = skb->tc_index & TICKET ?: issue_ticket(skb, scratch);
 }
 
+static __always_inline void leave(struct queue *queue, __u32 ticket)
+{
+	if (queue->last_ticket == ticket)
+		queue->flows = 0;
+}
+
 // Returns the packet's `OWN_BITS`, and clears them.
 static __always_inline __u32 leave_queue(struct __sk_buff *skb, struct scratch *scratch)
 {
@@ -46,9 +52,7 @@ static __always_inline __u32 leave_queue(struct __sk_buff *skb, struct scratch *
 	if (!bits)
 		return 0;
 	change_bits(skb, OWN_BITS, 0);
-	if (scratch->backlog.last_ticket == (bits & TICKET))
-		scratch->backlog.flows = 0;
-	if (scratch->device.last_ticket == (bits & TICKET))
-		scratch->device.flows = 0;
+	leave(&scratch->backlog, bits & TICKET);
+	leave(&scratch->device, bits & TICKET);
 	return bits;
 }

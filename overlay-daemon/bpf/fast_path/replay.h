@@ -6,7 +6,8 @@
 // and their replies. At this packet rate, the savings also pay for the daemon's periodic checks.
 #define BUSY 128
 #define BUSY_WINDOW (8 * SECOND)
-// The corresponding threshold for the shortcut: packets per second on one CPU, across all flows.
+// The corresponding threshold for the shortcut and for the path past the bridge: packets per second
+// on one CPU, across all flows.
 #define NODE_BUSY 256
 
 // Counts a slow path packet. Returns true if its flow is busy and should be reported.
@@ -59,6 +60,14 @@ static __always_inline int replay_tunnelled(struct __sk_buff *skb, struct scratc
 		goto device;
 	scratch->device_index = peer->device;
 	scratch->is_known = 0;
+	if (is_in_backlog(scratch)) {
+		scratch->is_known = scratch->now < lease.pairs_until;
+	} else {
+		int verdict = forward_open_to_pod(skb, scratch, scratch->device_index, PLAIN_LINK);
+		if (verdict != NOT_OPEN)
+			return verdict;
+		scratch->is_known = scratch->is_held;
+	}
 	OPAQUE(scratch);
 	OPAQUE(skb);
 	packet = &scratch->packet;
@@ -70,8 +79,9 @@ static __always_inline int replay_tunnelled(struct __sk_buff *skb, struct scratc
 	}
 	if (bpf_skb_store_bytes(skb, 0, packet->frame.ethernet, ETH_HLEN, 0))
 		return TC_ACT_SHOT;
-	// The program on the VXLAN device only needs to see the packets of flows in the flow table,
-	// and those of busy flows, in order to report them. Tag all other packets as done.
+	// The program on the VXLAN device only needs to see the packets that may belong to open pairs
+	// or to flows in the flow table, and those of busy flows, in order to report them. Tag all
+	// other packets as done.
 	if (!scratch->is_known && !count(scratch, 0))
 		change_bits(skb, 0, IS_DONE);
 	enter(skb, scratch, &scratch->backlog, flow_bit(scratch));
@@ -99,6 +109,50 @@ static __always_inline int is_for_overlay_device(struct packet *packet)
 	return is_vxlan(packet) || (packet->flow.protocol == IPPROTO_UDP && position < wireguard_ports);
 }
 
+// Forwards a packet along its flow's cached path. Without one, it returns TC_ACT_UNSPEC.
+static __always_inline int replay_flow(struct __sk_buff *skb, struct scratch *scratch, enum link_kind from)
+{
+	OPAQUE(scratch);
+	OPAQUE(skb);
+	struct packet *packet = &scratch->packet;
+	struct way *way = bpf_map_lookup_elem(&ways, &packet->flow);
+	if (way) {
+		if (is_ordinary(packet) && !packet->unusual_flags && is_like_recorded(skb, scratch, way, skb->ifindex) && make_frame(skb, from))
+			return forward(skb, scratch, way, from == POD_LINK);
+		hold_back(skb, way);
+		if (is_ordinary(packet))
+			watch(skb, scratch, !way->is_permitted && count(scratch, 1), from);
+	} else if (is_ordinary(packet) && count(scratch, 1)) {
+		watch(skb, scratch, 1, from);
+	}
+	return TC_ACT_UNSPEC;
+}
+
+static __always_inline int replay_from_pod(struct __sk_buff *skb, struct scratch *scratch)
+{
+	int verdict;
+	if (scratch->now < lease.pairs_until && is_honest(skb, scratch)) {
+		verdict = forward_open_from_pod(skb, scratch);
+		if (verdict != NOT_OPEN)
+			return verdict;
+	}
+	OPAQUE(scratch);
+	scratch->hash = hash_of(&scratch->packet.flow);
+	verdict = replay_flow(skb, scratch, POD_LINK);
+	return verdict != TC_ACT_UNSPEC ? verdict : pass_bridge(skb, scratch);
+}
+
+static __always_inline int replay_from_peer(struct __sk_buff *skb, struct scratch *scratch, enum link_kind from)
+{
+	scratch->hash = hash_of(&scratch->packet.flow);
+	int verdict = forward_open_to_pod(skb, scratch, skb->ifindex, from);
+	if (verdict == NOT_OPEN)
+		verdict = replay_flow(skb, scratch, from);
+	if (verdict == TC_ACT_UNSPEC && scratch->is_held)
+		enter(skb, scratch, &scratch->host, flow_bit(scratch));
+	return verdict;
+}
+
 static __always_inline int replay(struct __sk_buff *skb, enum link_kind from)
 {
 	__u8 is_from_pod = from == POD_LINK;
@@ -121,28 +175,13 @@ static __always_inline int replay(struct __sk_buff *skb, enum link_kind from)
 	if (has_encryption && !is_from_pod && is_for_overlay_device(packet))
 		return TC_ACT_UNSPEC;
 	scratch->now = bpf_ktime_get_coarse_ns();
-	if (!has_encryption) {
-		if (is_from_pod || is_vxlan(packet))
-			ask_for_permit(scratch);
-		if (!is_from_pod && is_vxlan(packet))
+	if (is_from_pod || (!has_encryption && is_vxlan(packet)))
+		ask_for_permit(scratch);
+	if (!has_encryption && !is_from_pod) {
+		if (is_vxlan(packet))
 			return is_ordinary(packet) ? replay_tunnelled(skb, scratch) : leave_to_device(skb, scratch, ALL_FLOWS);
-		if (!is_from_pod && bits & IS_ON_TRIAL)
+		if (bits & IS_ON_TRIAL)
 			accept_peer(skb, scratch);
 	}
-	scratch->hash = hash_of(&packet->flow);
-	OPAQUE(scratch);
-	OPAQUE(skb);
-	packet = &scratch->packet;
-	struct way *way = bpf_map_lookup_elem(&ways, &packet->flow);
-	if (way) {
-		if (is_ordinary(packet) && !packet->unusual_flags && is_like_recorded(skb, scratch, way, skb->ifindex) && make_frame(skb, from))
-			return forward(skb, scratch, way, is_from_pod);
-		hold_back(skb, way);
-		if (is_ordinary(packet))
-			watch(skb, scratch, !way->is_permitted && count(scratch, 1), from);
-		return TC_ACT_UNSPEC;
-	}
-	if (is_ordinary(packet) && count(scratch, 1))
-		watch(skb, scratch, 1, from);
-	return TC_ACT_UNSPEC;
+	return is_from_pod ? replay_from_pod(skb, scratch) : replay_from_peer(skb, scratch, from);
 }

@@ -14,6 +14,7 @@ use tracing::debug;
 
 use super::connections::ConnectionKernel;
 use super::correction::Conntrack;
+use super::lease::LeaseInputs;
 use super::maps::{Ends, Flow, Mode, Observation, ProgramReport};
 use super::obstacles::{Obstacle, ObstacleFinder, OffloadVerdict};
 use super::shared::SharedFlowTable;
@@ -24,6 +25,7 @@ use crate::system::poll::wait_readable;
 pub struct FastPathKernel {
     reports: RingBuf<MapData>,
     shortcut: ShortcutMap,
+    lease: LeaseInputs,
     flow_table: SharedFlowTable,
     conntrack: conntrack::Handle,
     obstacles: ObstacleFinder,
@@ -36,11 +38,13 @@ impl FastPathKernel {
         obstacles: ObstacleFinder,
         reports: RingBuf<MapData>,
         shortcut: ShortcutMap,
+        lease: LeaseInputs,
         flow_table: SharedFlowTable,
     ) -> netlink::Result<Self> {
         Ok(Self {
             reports,
             shortcut,
+            lease,
             flow_table,
             conntrack: conntrack::Handle::new()?,
             obstacles,
@@ -86,7 +90,11 @@ impl ConnectionKernel for FastPathKernel {
 
     fn take_report(&mut self) -> Option<ProgramReport> {
         let bytes = self.reports.next()?;
-        Some(ProgramReport::parse(&bytes))
+        let report = ProgramReport::parse(&bytes);
+        if matches!(report, ProgramReport::NodeIsBusy) {
+            self.lease.note_busy_node();
+        }
+        Some(report)
     }
 
     fn liberal_entries(&mut self) -> netlink::Result<Vec<Tracked>> {

@@ -8,6 +8,12 @@ pub const FILTER_HANDLE: u32 = 0x6865_646c;
 /// The size of `struct peer`.
 pub const PEER_SIZE: usize = 136;
 
+/// The sizes of the structures for open pairs. `member_maps` writes their fields in order.
+pub const LEASE_SIZE: usize = 32;
+pub const MEMBER_SIZE: usize = 24;
+pub const HOP_SIZE: usize = 28;
+pub const ENDPOINT_SIZE: usize = 24;
+
 /// `struct permit`: the configuration of the shortcut.
 pub mod permit {
     pub const SIZE: usize = 24;
@@ -67,6 +73,10 @@ mod tests {
     fn layout_constants_match_the_assertions_in_the_c_header() {
         let header = include_str!("../../bpf/fast_path/maps.h");
         for (assertion, bytes) in [
+            ("SIZE(lease", LEASE_SIZE),
+            ("SIZE(member", MEMBER_SIZE),
+            ("SIZE(hop", HOP_SIZE),
+            ("SIZE(endpoint", ENDPOINT_SIZE),
             ("SIZE(peer", PEER_SIZE),
             ("SIZE(permit", permit::SIZE),
             ("OFFSET(permit, devices", permit::DEVICES),

@@ -19,6 +19,7 @@ use node_api::tunnels::EncryptionMode;
 use tokio::sync::watch;
 use tracing::{debug, warn};
 
+use super::lease::LeaseInputs;
 use super::programs::{AttachedPrograms, Hook, LinkKind, Programs, prepare};
 use super::{FastPathState, PluginChain, Publisher};
 use crate::system::poll::wait_readable;
@@ -48,6 +49,7 @@ pub struct Links {
     programs: Programs,
     /// The links that need the programs, by interface index.
     links: BTreeMap<u32, KnownLink>,
+    lease: LeaseInputs,
     publisher: Publisher,
 }
 
@@ -112,6 +114,7 @@ impl Links {
         mode: EncryptionMode,
         chain: watch::Receiver<PluginChain>,
         programs: Programs,
+        lease: LeaseInputs,
         publisher: Publisher,
     ) -> netlink::Result<Self> {
         Ok(Self {
@@ -122,6 +125,7 @@ impl Links {
             events: Monitor::links_and_qdiscs()?,
             programs,
             links: BTreeMap::new(),
+            lease,
             publisher,
         })
     }
@@ -140,6 +144,10 @@ impl Links {
             for link in self.links.values_mut() {
                 link.advance(&mut self.programs);
             }
+            let links = self.links.values();
+            let attached = links.filter(|link| matches!(link.stage, AttachStage::Attached { .. }));
+            self.lease
+                .set_links(attached.map(|link| (link.index, link.kind)).collect());
             self.publisher.update(|state| self.describe(state));
             changed = self.wait_for_changes();
         }

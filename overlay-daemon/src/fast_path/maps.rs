@@ -25,10 +25,6 @@ pub struct Flow([u8; flow::SIZE]);
 
 impl Flow {
     pub fn new(protocol: u8, packets: &Tuple) -> Self {
-        let address_bytes = |address: IpAddr| match address {
-            IpAddr::V4(address) => address.to_ipv6_compatible().octets(),
-            IpAddr::V6(address) => address.octets(),
-        };
         let mut bytes = [0; flow::SIZE];
         let mut put = |offset: usize, value: &[u8]| {
             bytes[offset..][..value.len()].copy_from_slice(value);
@@ -49,7 +45,7 @@ impl Flow {
     }
 
     /// Reads the flow that is embedded in another structure at `offset`.
-    pub fn at(bytes: &[u8], offset: usize) -> Self {
+    fn at(bytes: &[u8], offset: usize) -> Self {
         Self(field(bytes, offset))
     }
 
@@ -380,8 +376,16 @@ impl FlowTable {
     }
 }
 
+/// An address as the programs store it, with IPv4 in the last four bytes.
+pub fn address_bytes(address: IpAddr) -> [u8; 16] {
+    match address {
+        IpAddr::V4(address) => address.to_ipv6_compatible().octets(),
+        IpAddr::V6(address) => address.octets(),
+    }
+}
+
 /// The `N` bytes at an offset. The assertions described in `layout` keep it within bounds.
-pub fn field<const N: usize>(bytes: &[u8], offset: usize) -> [u8; N] {
+fn field<const N: usize>(bytes: &[u8], offset: usize) -> [u8; N] {
     let field = bytes.get(offset..).and_then(<[u8]>::first_chunk);
     debug_assert!(field.is_some(), "no field of {N} bytes at offset {offset}");
     field.copied().unwrap_or([0; N])

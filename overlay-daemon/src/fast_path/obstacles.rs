@@ -4,15 +4,16 @@
 //! is reread when its generation changes; everything else has no change notifications and is
 //! polled. The examinations work on that copy.
 
+mod node;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::IpAddr;
 use std::time::Duration;
 
 use base::IpFamily;
-use foreign_rules::{
-    Interface, PacketFlow, PacketRule, Role, Ruleset, UDP, has_legacy_ebtables,
-};
+use foreign_rules::{Interface, PacketFlow, PacketRule, Role, Ruleset, UDP, has_legacy_ebtables};
+use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use netlink::conntrack::{Connection, Tracked};
 use netlink::{Handle, nft, sysctl, xfrm};
@@ -40,7 +41,7 @@ const SHORT_PAUSE: u32 = 20;
 /// The minimum time between two examinations of the shortcut.
 const MIN_SHORTCUT_INTERVAL: Duration = Duration::from_millis(400);
 
-/// Why a connection stays on the slow path.
+/// Why packets stay on the slow path.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Obstacle {
     #[error("{0}")]
@@ -69,6 +70,28 @@ pub enum Obstacle {
     Guard(u16),
     #[error("the timeout policy {0:?} of nftables may apply to their conntrack entries")]
     TimeoutPolicy(String),
+    #[error("\"flow_history\" records each connection")]
+    FlowHistory,
+    #[error("another program collects the events of connection tracking")]
+    EventListener,
+    #[error("an interface has a traffic shaper")]
+    Shaper,
+    #[error("IPVS has virtual servers")]
+    VirtualServers,
+    #[error("the bridge {0} is down or filters VLANs")]
+    Bridge(String),
+    #[error("the bridge port {0} is isolated")]
+    IsolatedPort(String),
+    #[error("no pod has the source check")]
+    NoSourceCheck,
+    #[error("the rules of the networks are not written yet")]
+    NoNetworkRules,
+    #[error("another program has a route to {0}")]
+    Route(IpNetwork),
+    #[error("the routing rule {0} may match packets between containers")]
+    RoutingRule(u32),
+    #[error("a connection from {0} to {1} is translated")]
+    Translated(IpAddr, IpAddr),
     #[error("{0}")]
     Unreadable(String),
 }
@@ -104,6 +127,11 @@ pub struct ObstacleFinder {
     shortcut_throttle: Throttle,
     /// Incremented whenever `rules` changes.
     revision: u64,
+    /// Like `revision`, for iptables-legacy alone.
+    legacy_revision: u64,
+    /// The rule that needs frames to cross the bridge, with the revision at which it was sought.
+    bridge_rule: (u64, Option<PacketRule>),
+    own_tables: Vec<&'static str>,
     /// Why the last nftables read failed.
     from_nftables: Option<Obstacle>,
     /// The obstacle that the last poll found, or why it failed.
@@ -138,7 +166,7 @@ impl ObstacleFinder {
         Ok(Self {
             route: Handle::new()?,
             nft: nft::Handle::new()?,
-            rules: Ruleset::new(own_tables)?,
+            rules: Ruleset::new(own_tables.clone())?,
             bridge: Interface {
                 name: config.bridge.clone(),
                 ..Interface::default()
@@ -159,6 +187,9 @@ impl ObstacleFinder {
             poll_throttle: Throttle::new(MIN_POLL_INTERVAL, POLL_PAUSE),
             shortcut_throttle: Throttle::new(MIN_SHORTCUT_INTERVAL, SHORT_PAUSE),
             revision: 0,
+            legacy_revision: 0,
+            bridge_rule: (0, None),
+            own_tables,
             from_nftables: None,
             from_poll: None,
         })
@@ -195,6 +226,16 @@ impl ObstacleFinder {
         true
     }
 
+    /// A number that changes whenever iptables-legacy does.
+    pub fn legacy_revision(&self) -> u64 {
+        self.legacy_revision
+    }
+
+    /// The names of Heddle's nftables tables.
+    pub fn own_tables(&self) -> &[&'static str] {
+        &self.own_tables
+    }
+
     /// Whether frames between two pods bypass the IP hooks, and with them conntrack. `address`
     /// selects the family.
     pub fn is_bridge_untracked(&self, address: IpAddr) -> bool {
@@ -207,6 +248,7 @@ impl ObstacleFinder {
         let has_changed = self.rules.read_legacy()?;
         if has_changed {
             self.revision += 1;
+            self.legacy_revision += 1;
         }
         // The bridge is missing until the first pod is added. No link has the index 0.
         let bridge = self.route.link(&self.bridge.name)?;

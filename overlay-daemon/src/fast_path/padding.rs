@@ -33,7 +33,8 @@ pub(super) fn length_limit(
     Ok(device.and_then(|device| limit_for(route_mtu, device.mtu)))
 }
 
-fn limit_for(route_mtu: u32, device_mtu: u32) -> Option<u16> {
+/// Like [`length_limit`], for a route and a WireGuard device with these MTUs.
+pub(super) fn limit_for(route_mtu: u32, device_mtu: u32) -> Option<u16> {
     let padded = route_mtu.next_multiple_of(BLOCK).min(device_mtu);
     if padded <= route_mtu {
         return None;

@@ -15,6 +15,7 @@ use tracing::debug;
 
 use super::layout::FILTER_HANDLE;
 use super::maps::{FlowTable, NO_FLAGS};
+use super::member_maps::MemberMaps;
 use super::shared::SharedFlowTable;
 use crate::system::ebpf::{self, classifier};
 
@@ -121,6 +122,7 @@ pub struct Maps {
     pub reports: RingBuf<MapData>,
     pub shortcut: Map,
     pub peers: Map,
+    pub members: MemberMaps,
 }
 
 impl Programs {
@@ -165,6 +167,7 @@ impl Programs {
             reports: RingBuf::try_from(reports).map_err(problem)?,
             shortcut: take_map(SHORTCUT_CONFIG)?,
             peers: take_map(PEERS)?,
+            members: MemberMaps::new(|name| loaded.take_map(name)).map_err(problem)?,
         };
         let encrypted_cidrs = match config.encryption {
             Encryption::Required => config.cluster_cidrs.clone(),

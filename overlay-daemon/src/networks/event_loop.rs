@@ -138,6 +138,9 @@ impl<H: Host> EventLoop<H> {
         loop {
             residents.mark_unchanged();
             let result = self.run_round().await;
+            if result.is_err() {
+                self.host.set_open_pairs(None);
+            }
             for request in requests.drain(..) {
                 self.answer(request, &result);
             }
@@ -260,6 +263,8 @@ impl<H: Host> EventLoop<H> {
         if !self.has_rules() && self.kernel.is_none() {
             // There are no tables to write or to delete, but the ledger's file may list former
             // residents.
+            let changes = self.compilation.isolation.take_pair_changes();
+            self.host.set_open_pairs(Some(changes));
             return self.ledger.commit(|| Ok(()));
         }
         let fixed_inputs = self.fixed_rule_inputs(&topology);
@@ -271,10 +276,13 @@ impl<H: Host> EventLoop<H> {
                 unopened.insert(Kernel::open(&self.host, log_group, &self.drift_sender)?)
             }
         };
-        let isolation = &self.compilation.isolation;
+        let ports = self.compilation.ports();
+        let isolation = &mut self.compilation.isolation;
         self.ledger.commit(|| {
             kernel.write_rules(fixed_inputs, isolation.rules(), &changes)?;
-            kernel.write_ports(self.compilation.ports(), isolation)?;
+            kernel.write_ports(ports, isolation)?;
+            self.host
+                .set_open_pairs(Some(isolation.take_pair_changes()));
             Ok(())
         })?;
         self.has_inherited_rules = false;

@@ -5,10 +5,11 @@ use std::net::IpAddr;
 
 use netlink::conntrack::{self, Addresses};
 use netlink::nft::Table;
+use policy::isolation::PairChanges;
 
 use crate::core::State;
 use crate::enforcement::Bypass;
-use crate::fast_path::SharedFlowTable;
+use crate::fast_path::{SharedFlowTable, SharedMembers};
 use crate::nft::{KernelTable, ManagedTable, Monitor};
 
 /// Access to this host's tables, addresses and connections. Clones share their state.
@@ -36,12 +37,17 @@ pub(super) trait Host: Clone {
 
     /// Removes the fast path's cached paths for which `is_refused(source, destination)` is true.
     fn remove_paths(&self, is_refused: impl Fn(IpAddr, IpAddr) -> bool);
+
+    /// Updates the fast path's open pairs. `None` closes them all until the next call, because the
+    /// kernel's rules are unknown.
+    fn set_open_pairs(&self, changes: Option<PairChanges>);
 }
 
 #[derive(Clone)]
 pub(super) struct LinuxHost {
     monitor: Monitor,
     paths: SharedFlowTable,
+    members: SharedMembers,
 }
 
 impl LinuxHost {
@@ -49,6 +55,7 @@ impl LinuxHost {
         Self {
             monitor: state.shared(),
             paths: state.shared(),
+            members: state.shared(),
         }
     }
 }
@@ -89,5 +96,9 @@ impl Host for LinuxHost {
     fn remove_paths(&self, is_refused: impl Fn(IpAddr, IpAddr) -> bool) {
         self.paths
             .remove_refused(&mut |_, packet| is_refused(packet.source, packet.destination));
+    }
+
+    fn set_open_pairs(&self, changes: Option<PairChanges>) {
+        self.members.set_classes(changes);
     }
 }

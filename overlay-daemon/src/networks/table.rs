@@ -219,7 +219,10 @@ fn to_port(server: IpNetwork, port: u16) -> [Expr; 2] {
 /// The rules that log a denied packet with its reason. If the destination is a container, the two
 /// share no network. If it is this host or outside the cluster, the source's network is internal.
 fn log_rules(cluster_cidrs: &[IpNetwork], group: u16) -> Vec<Expr> {
-    let mut rules = log_limit::rules_for_refusals(cluster_cidrs);
+    // With open pairs, invalid segments count as untracked. They are not logged either.
+    let stray = Expr::transport(Protocol::Tcp.number()).then(Expr::ct_state_untracked());
+    let mut rules = vec![stray.then(Expr::return_from_chain())];
+    rules.extend(log_limit::rules_for_refusals(cluster_cidrs));
     rules.extend(cluster_cidrs.iter().map(|cidr| {
         Expr::destination(*cidr, Op::Equal)
             .then(Expr::destination_is_remote(Op::Equal))

@@ -127,6 +127,8 @@ impl Host for FakeHost {
         let paths = &mut self.rest.lock().paths;
         paths.retain(|(source, destination)| !is_refused(*source, *destination));
     }
+
+    fn set_open_pairs(&self, _: Option<policy::isolation::PairChanges>) {}
 }
 
 /// The environment that the loop runs in. Its methods simulate the feature `names` and the HTTP

@@ -17,10 +17,14 @@
 use std::net::{IpAddr, Ipv6Addr};
 
 use base::IpFamily;
-use netlink::nft::{ChainInfo, DataMap, Expr, Hook, Key, Op, ServiceKey, Transaction, Type};
+use std::net::SocketAddr;
+
+use netlink::nft::{
+    ChainInfo, DataMap, Expr, Handle, Hook, Key, Op, ServiceKey, Transaction, Type, Value,
+};
 
 use super::conf::DEFAULT_MARK_BIT;
-use crate::shared::shared_table::TablePart;
+use crate::shared::shared_table::{TABLE, TablePart};
 use crate::shared::subnet::LOOPBACK_V4;
 
 /// Base chain for packets from other links. If it exists, all objects of [`create`] exist.
@@ -74,6 +78,24 @@ impl PortMaps {
             Type::Service
         }
     }
+}
+
+/// The protocol, and the pod's address and port, of each published port.
+///
+/// # Errors
+/// If the table cannot be read.
+pub fn published_targets(nft: &mut Handle) -> netlink::Result<Vec<(u8, SocketAddr)>> {
+    let mut targets = Vec::new();
+    for maps in &PORT_MAPS {
+        for element in nft.elements(TABLE, maps.targets)? {
+            if let Some((_, protocol, _)) = element.key.as_service()
+                && let Some(Value::AddressPort(address, port)) = element.value
+            {
+                targets.push((protocol, SocketAddr::new(address, port)));
+            }
+        }
+    }
+    Ok(targets)
 }
 
 /// All maps, in lookup order.

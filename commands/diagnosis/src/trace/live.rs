@@ -76,7 +76,12 @@ pub fn live(network: &str, trace: &mut Trace, from: &str, packet: Packet) -> Res
         },
         destination: to.ip(),
     };
-    let expected: BTreeSet<_> = trace.hops.iter().filter_map(|hop| hop.link).collect();
+    let mut links = trace.hops.iter().filter_map(|hop| hop.link);
+    let expected: BTreeSet<_> = if trace.is_open_pair() {
+        links.next_back().into_iter().collect()
+    } else {
+        links.collect()
+    };
     let observed = sender.send_and_capture(&captures, &expected);
     trace.live = Some(Live {
         sent: observed.sent,
@@ -175,11 +180,15 @@ fn record(trace: &mut Trace, seen: &BTreeSet<LinkId>) {
         .hops
         .iter()
         .rposition(|hop| hop.link.is_some_and(|link| seen.contains(&link)));
+    let is_open_pair = trace.is_open_pair();
     for (position, hop) in trace.hops.iter_mut().enumerate() {
         let Some(link) = hop.link else { continue };
+        let is_seen_later = furthest.is_some_and(|furthest| position < furthest);
+        if is_open_pair && is_seen_later && !seen.contains(&link) {
+            continue;
+        }
         // On a busy node, the fast path takes packets from the VXLAN device before they are
         // captured. So a capture at a later hop also counts for that device.
-        let is_seen_later = furthest.is_some_and(|furthest| position < furthest);
         let is_seen = seen.contains(&link) || (hop.kind == HopKind::OwnVxlan && is_seen_later);
         hop.seen = Some(is_seen);
         if is_seen {

@@ -8,7 +8,7 @@ use local_node::client;
 use netlink::nft;
 use node_api::config::Config;
 use node_api::gateway;
-use node_api::socket::networks::REFUSAL_PATH;
+use node_api::socket::networks::{OPEN_PAIR_PATH, REFUSAL_PATH};
 use node_api::status::Status;
 use node_host::resolver_files::DNS_PORT;
 use node_host::tables::NETWORKS_TABLE;
@@ -17,7 +17,7 @@ use policy::isolation::{INTERNAL_NETWORK, NO_COMMON_NETWORK, PORT_NOT_ALLOWED};
 use super::result::{Hop, HopKind, Packet, Trace};
 
 /// Ends the trace of a container's packet where it reaches the node, if the rules refuse it or
-/// cannot be evaluated.
+/// cannot be evaluated. For an open pair, adds a hop there that names the fast path.
 pub async fn apply_networks(
     config: &Config,
     status: Option<&Status>,
@@ -41,15 +41,30 @@ pub async fn apply_networks(
     let is_to_gateway =
         status.is_some_and(|status| status.pod_cidrs.iter().any(|cidr| gateway(*cidr) == dst));
     let is_dns_query = is_to_gateway && packet.port == Some(DNS_PORT);
-    if !leaves_pod || is_dns_query || !may_have_networks() {
+    if !leaves_pod || is_dns_query {
         return;
     }
-    let Some(refusal) = ask_for_refusal(config, src, dst, packet).await else {
-        return;
-    };
-    trace.hops.truncate(hops_in_pod);
-    trace.hops.push(refusal);
-    trace.arrives = false;
+    if may_have_networks()
+        && let Some(refusal) = ask_for_refusal(config, src, dst, packet).await
+    {
+        trace.hops.truncate(hops_in_pod);
+        trace.hops.push(refusal);
+        trace.arrives = false;
+    } else if trace.arrives && is_open_pair(config, src, dst, packet).await {
+        let effect = "open pair: TCP and UDP skip the bridge, firewall and routing";
+        let hop = Hop::new("node", "fast path", effect).of_heddle();
+        trace
+            .hops
+            .insert(hops_in_pod, hop.with_kind(HopKind::OpenPair));
+    }
+}
+
+/// Returns false if the daemon does not answer. Its fast path is then off.
+async fn is_open_pair(config: &Config, src: IpAddr, dst: IpAddr, packet: Packet) -> bool {
+    let protocol = packet.protocol.unwrap_or_default().number();
+    let port = packet.port.unwrap_or(0);
+    let path = format!("{OPEN_PAIR_PATH}/{src}/{dst}/{protocol}/{port}");
+    client::get(&config.run_dir, &path).await.unwrap_or(false)
 }
 
 /// Whether the kernel might have network isolation rules.

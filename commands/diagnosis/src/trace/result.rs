@@ -48,6 +48,10 @@ pub struct Trace {
 }
 
 impl Trace {
+    pub(super) fn is_open_pair(&self) -> bool {
+        self.hops.iter().any(|hop| hop.kind == HopKind::OpenPair)
+    }
+
     /// Whether the path is known only up to this node's uplink, and no reply has confirmed the rest.
     pub fn ends_at_uplink(&self) -> bool {
         !self.is_confirmed() && self.hops.iter().any(|hop| hop.kind == HopKind::Outside)
@@ -158,6 +162,8 @@ pub(super) enum HopKind {
     Backend,
     /// One of our VXLAN devices.
     OwnVxlan,
+    /// The fast path, which takes the packets past some of the following hops.
+    OpenPair,
     /// Any other object that passes a routed packet on to a pod or to the next node.
     Delivery,
     /// A destination outside the cluster, about which this node knows nothing.

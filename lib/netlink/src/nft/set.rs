@@ -406,6 +406,14 @@ impl Key {
         Self::interface_mac(interface, mac).with_address(address)
     }
 
+    /// The inverse of [`Key::interface_source`]; `None` if the key has the wrong length.
+    pub fn as_interface_source(&self) -> Option<(String, Mac, IpAddr)> {
+        let (name, rest) = self.0.split_first_chunk::<INTERFACE_LENGTH>()?;
+        let (&[mac @ .., _, _], address) = rest.split_first_chunk::<8>()?;
+        let name = Self(name.to_vec()).as_interface()?;
+        Some((name, mac.into(), ip(address)?))
+    }
+
     #[must_use]
     pub fn with_interface(&self, name: &str) -> Self {
         let mut key = self.clone();

@@ -49,7 +49,7 @@ impl DestinationRule {
     }
 
     /// Returns `None` unless the rule matches every unmarked packet to its destination.
-    fn from_listed(rule: ListedRule) -> Option<Self> {
+    pub(super) fn from_listed(rule: ListedRule) -> Option<Self> {
         let needs_mark = rule.mark != 0;
         let is_restricted =
             rule.source_length > 0 || rule.input.is_some() || rule.has_other_condition;
@@ -61,7 +61,7 @@ impl DestinationRule {
         } else {
             !needs_mark && !is_restricted
         };
-        if !applies {
+        if !applies || !rule.selects_table {
             return None;
         }
         Some(Self {

@@ -74,7 +74,7 @@ pub(super) fn to_table(
     message
 }
 
-/// An IPv4 or IPv6 rule that selects a table, as the kernel lists it.
+/// An IPv4 or IPv6 rule, as the kernel lists it.
 pub(crate) struct ListedRule {
     /// Unspecified in a rule for all sources.
     pub source: IpAddr,
@@ -90,21 +90,29 @@ pub(crate) struct ListedRule {
     pub has_other_condition: bool,
     /// Whether the rule applies to the packets that fail one of its conditions.
     pub is_inverted: bool,
+    /// Whether the rule selects `table`, rather than rejecting packets or skipping other rules.
+    pub selects_table: bool,
     pub table: u32,
     pub priority: Option<u32>,
     pub protocol: Option<u8>,
     pub suppressed_prefix: Option<u32>,
 }
 
-/// The rules of both families that `convert` accepts, in evaluation order.
+/// The rules of both families that select a table and that `convert` accepts, in evaluation order.
 pub(super) fn list<T>(socket: &mut Socket, convert: fn(ListedRule) -> Option<T>) -> Result<Vec<T>> {
-    let query = emit(&RuleMessage::default());
-    socket.dump(RTM_GETRULE, &query, "rules", |_, payload| {
-        Ok(parse(payload)?.and_then(convert))
-    })
+    let rules = list_all(socket)?.into_iter();
+    Ok(rules
+        .filter(|rule| rule.selects_table)
+        .filter_map(convert)
+        .collect())
 }
 
-/// Parses a rule; `None` unless it is an IPv4 or IPv6 rule that selects a table.
+pub(super) fn list_all(socket: &mut Socket) -> Result<Vec<ListedRule>> {
+    let query = emit(&RuleMessage::default());
+    socket.dump(RTM_GETRULE, &query, "rules", |_, payload| parse(payload))
+}
+
+/// Parses a rule; `None` unless it is an IPv4 or IPv6 rule.
 pub(crate) fn parse(payload: &[u8]) -> Result<Option<ListedRule>> {
     let (header, attributes) = split_header::<HEADER_LENGTH>(ABOUT, payload)?;
     let [
@@ -131,6 +139,7 @@ pub(crate) fn parse(payload: &[u8]) -> Result<Option<ListedRule>> {
         mask: 0,
         has_other_condition: tos > 0,
         is_inverted: u32::from_ne_bytes(flags) & FIB_RULE_INVERT != 0,
+        selects_table: action == FR_ACT_TO_TBL,
         table: table.into(),
         priority: None,
         protocol: None,
@@ -157,5 +166,5 @@ pub(crate) fn parse(payload: &[u8]) -> Result<Option<ListedRule>> {
         }
         Ok(())
     })?;
-    Ok((action == FR_ACT_TO_TBL).then_some(rule))
+    Ok(Some(rule))
 }

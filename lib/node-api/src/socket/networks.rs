@@ -10,6 +10,10 @@ use serde::{Deserialize, Serialize};
 /// connection between these addresses, or `null`. The query string gives the port, as in `?53/udp`.
 pub const REFUSAL_PATH: &str = "/networks/refusal";
 
+/// `GET` on this path plus `/SOURCE/DESTINATION/PROTOCOL/PORT`, with the protocol as a number, returns
+/// whether the node forwards these packets as an open pair's.
+pub const OPEN_PAIR_PATH: &str = "/networks/open-pair";
+
 /// A network that a container uses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]

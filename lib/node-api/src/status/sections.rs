@@ -57,6 +57,19 @@ pub struct FastPathState {
     pub connections: usize,
     /// The number of packets that the fast path has forwarded since the daemon started.
     pub packets: u64,
+    /// Whether the fast path forwards all TCP and UDP packets between containers that may reach each
+    /// other on every port.
+    #[serde(default)]
+    pub open_pairs: bool,
+    /// The number of these packets since the daemon started. They are not part of `packets`.
+    #[serde(default)]
+    pub open_packets: u64,
+    /// Why `open_pairs` is false on a host with containers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub open_pairs_obstacle: Option<String>,
+    /// Why frames could not bypass the bridge when the node was last busy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bridge_obstacle: Option<String>,
     /// What has kept busy connections on the slow path in the last minute, most recent first.
     pub obstacles: Vec<String>,
     /// Why packets could not bypass the VXLAN device when the node was last busy.

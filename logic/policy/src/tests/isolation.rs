@@ -8,8 +8,8 @@ use proptest::prelude::*;
 
 use super::world::{NodeObject, Objects, PodOnNode};
 use crate::isolation::{
-    INTERNAL_NETWORK, Isolation, NO_COMMON_NETWORK, Resident, Topology, UNACKNOWLEDGED,
-    is_network_rule, objects,
+    DEFAULT_CLASS, INTERNAL_NETWORK, Isolation, NO_COMMON_NETWORK, Resident, Topology,
+    UNACKNOWLEDGED, is_network_rule, objects,
 };
 use crate::{Decision, Direction, Labels};
 
@@ -142,6 +142,35 @@ proptest! {
                 expect(local, HOST.into(), of_container(*own) == INTERNAL, INTERNAL_NETWORK);
                 expect(local, OUTSIDE.into(), of_container(*own) == INTERNAL, INTERNAL_NETWORK);
                 expect(HOST.into(), local, false, "");
+            }
+        }
+    }
+
+    #[test]
+    fn a_pair_is_open_exactly_if_the_rules_allow_everything_both_ways(
+        steps in prop::collection::vec((prop::array::uniform6(any_address()), any::<bool>()), 3),
+    ) {
+        let mut isolation = Isolation::default();
+        let mut classes = BTreeMap::new();
+        let mut pairs = [[DEFAULT_CLASS; 2]].into();
+        for (containers, has_list) in steps {
+            let mut residents = residents(&containers);
+            for resident in residents.values_mut() {
+                if has_list && resident.attached.contains(&"4".into()) {
+                    resident.ports.insert("4".into(), "5432".parse().unwrap());
+                }
+            }
+            update(&mut isolation, residents);
+            let changes = isolation.take_pair_changes();
+            classes.extend(changes.classes);
+            pairs = changes.pairs.unwrap_or(pairs);
+            for local in (0..containers.len()).step_by(2).map(address) {
+                for peer in (0..containers.len()).map(address) {
+                    let mut pair = [local, peer].map(|end| classes.get(&end).copied().unwrap_or(DEFAULT_CLASS));
+                    pair.sort_unstable();
+                    let refusal = isolation.refusal(local, peer).or(isolation.refusal(peer, local));
+                    assert_eq!(pairs.contains(&pair), refusal.is_none(), "{local} <-> {peer}");
+                }
             }
         }
     }

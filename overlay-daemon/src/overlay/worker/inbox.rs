@@ -1,15 +1,15 @@
 //! Delivers messages from other threads to the reconciler thread, which waits in poll(2).
 
 use std::io;
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use rustix::event::{EventfdFlags, eventfd};
 use tokio::sync::oneshot;
 
 use super::Wakeup;
 use crate::overlay::ReconcilerInput;
+use crate::system::waker::Waker;
 
 /// Collects the messages since the last [`Inbox::take`]. Clones share them.
 #[derive(Clone, Debug)]
@@ -18,15 +18,14 @@ pub(in crate::overlay) struct Inbox(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     pending: Mutex<Wakeup>,
-    /// An eventfd. Writing to it makes it readable, which wakes the thread from poll(2).
-    wake: OwnedFd,
+    waker: Waker,
 }
 
 impl Inbox {
     pub fn new() -> io::Result<Self> {
         Ok(Self(Arc::new(Shared {
             pending: Mutex::default(),
-            wake: eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?,
+            waker: Waker::new()?,
         })))
     }
 
@@ -62,21 +61,19 @@ impl Inbox {
 
     /// Returns what has been posted since the last call, and resets the wake-up signal.
     pub(super) fn take(&self) -> Wakeup {
-        // The read does not block, so an error just means that no wake-up was pending.
-        let _ = rustix::io::read(&self.0.wake, &mut [0; 8]);
+        self.0.waker.reset();
         std::mem::take(&mut self.0.pending.lock())
     }
 
     /// Changes the pending messages, and wakes the thread.
     fn post(&self, change: impl FnOnce(&mut Wakeup)) {
         change(&mut self.0.pending.lock());
-        // The write only fails if the counter is full, in which case the thread wakes up anyway.
-        let _ = rustix::io::write(&self.0.wake, &1_u64.to_ne_bytes());
+        self.0.waker.wake();
     }
 }
 
 impl AsFd for Inbox {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        self.0.wake.as_fd()
+        self.0.waker.as_fd()
     }
 }
