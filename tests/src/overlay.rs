@@ -237,7 +237,7 @@ impl Member {
         let table = format!("table inet no_open_pairs {{ {chain}; }}");
         self.node.command("nft").arg(table).ok()?;
         self.wait_for("the end of open pairs", |status| {
-            status["fast_path"]["open_pairs"] != true
+            status["fast_path"]["open_pairs"] == false
         })
         .map(drop)
     }

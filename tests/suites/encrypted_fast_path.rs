@@ -30,7 +30,7 @@ pub fn cases() -> Vec<Case> {
         leaks::changes_of_encryption_leak_nothing_from_open_pairs,
         leaks::plain_paths_are_not_cached_without_the_barriers,
         busy_connections_use_the_fast_path: [Need::BridgeNetfilter],
-        open_pairs_use_wireguard: [Need::Tcx],
+        open_pairs_use_wireguard,
         features::host_rules_and_a_smaller_mtu_apply,
         features::new_policy_ends_connections,
         features::services_follow_their_endpoints,

@@ -123,7 +123,7 @@ fn kubernetes_has_no_open_pairs() -> Result {
     Pair::between(&pods[0], &pods[2])?.ensure_tracked(&member.node)?;
     let state = &member.status()?["fast_path"];
     ensure!(
-        state["open_pairs"] != true && state["open_packets"].as_u64() <= Some(0),
+        state["open_pairs"] == false && state["open_packets"] == 0,
         "{state}"
     );
     let rules = ruleset(member.node.space())?;

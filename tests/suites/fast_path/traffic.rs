@@ -28,14 +28,13 @@ pub fn start_cluster() -> Result<(Cluster, Vec<Placed>)> {
 /// Adds a pod to each node, and waits until its link has the programs. The pods are no open pairs,
 /// so only their busy connections use the fast path.
 pub fn with_pods(cluster: Cluster) -> Result<(Cluster, Vec<Placed>)> {
-    let (cluster, pods) = with_open_pairs(cluster)?;
     for member in &cluster.members {
         member.close_open_pairs()?;
     }
-    Ok((cluster, pods))
+    with_open_pairs(cluster)
 }
 
-/// Like [`with_pods`], but nothing keeps the pods from being open pairs.
+/// Like [`with_pods`], but adds nothing that keeps the pods from being open pairs.
 pub fn with_open_pairs(cluster: Cluster) -> Result<(Cluster, Vec<Placed>)> {
     let pods = cluster.pods()?;
     for member in &cluster.members {

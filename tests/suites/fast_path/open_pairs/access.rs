@@ -164,8 +164,11 @@ pub fn published_ports_work_as_on_the_slow_path() -> Result {
     let seen_addresses = || -> Result<Vec<IpAddr>> {
         let mut seen = Vec::new();
         for (client, family) in iproduct!(clients, 0..2) {
-            let published = SocketAddr::new(NODES[0].1[family].parse()?, 8080);
-            for to in [published, (server.addresses()[family], 80).into()] {
+            for to in [
+                SocketAddr::new(NODES[0].1[family].parse()?, 8080),
+                SocketAddr::new(server.gateways()[family], 8080),
+                SocketAddr::new(server.addresses()[family], 80),
+            ] {
                 exchange_datagram(client.space(), to, b"published")?;
                 seen.push(exchange(client.space(), to, &[7; 100_000])?.seen.ip());
             }
@@ -176,6 +179,10 @@ pub fn published_ports_work_as_on_the_slow_path() -> Result {
         pair(client, server, family)?.wait_until_open(member)?;
     }
     let with_open_pairs = seen_addresses()?;
+    // No host masquerades a connection to the gateway of another host.
+    let to_gateway = (server.gateways()[0], 8080).into();
+    let remote = exchange(all["far"].space(), to_gateway, b"remote")?;
+    assert_eq!(remote.seen.ip().to_canonical(), all["far"].ipv4());
     for member in &cluster.members {
         member.close_open_pairs()?;
     }

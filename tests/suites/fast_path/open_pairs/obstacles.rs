@@ -18,8 +18,8 @@ use crate::services::diagnosis::expect_output;
 struct Barrier {
     add: &'static str,
     remove: &'static str,
-    /// A part of the reason in the status, if the barrier closes all pairs of the host.
-    reason: Option<&'static str>,
+    /// A part of the reason in the status.
+    reason: &'static str,
     is_server_local: bool,
 }
 
@@ -27,38 +27,38 @@ const BARRIERS: [Barrier; 6] = [
     Barrier {
         add: r#"nft "table ip admin { chain c { type filter hook forward priority 0; ip daddr $SERVER drop; }; }""#,
         remove: "nft delete table ip admin",
-        reason: Some("ip admin c"),
+        reason: "ip admin c",
         is_server_local: false,
     },
     Barrier {
         add: "nft 'table bridge admin { chain c { type filter hook forward priority 0; meta l4proto udp drop; }; }'",
         remove: "nft delete table bridge admin",
-        reason: Some("bridge admin c"),
+        reason: "bridge admin c",
         is_server_local: true,
     },
     // The datagrams do not fit into the bucket.
     Barrier {
         add: "for port in $PORTS; do tc qdisc add dev $port root tbf rate 1mbit burst 200 limit 200; done",
         remove: "for port in $PORTS; do tc qdisc delete dev $port root; done",
-        reason: Some("queueing discipline"),
+        reason: "shaper",
         is_server_local: true,
     },
     Barrier {
         add: "ip rule add priority 1 from $CLIENT iif cbr0 blackhole",
         remove: "ip rule delete priority 1",
-        reason: Some("routing rule"),
+        reason: "routing rule",
         is_server_local: false,
     },
     Barrier {
         add: "ip route add blackhole $SERVER",
         remove: "ip route delete blackhole $SERVER",
-        reason: None,
+        reason: "has a route to",
         is_server_local: false,
     },
     Barrier {
         add: "for port in $PORTS; do ip link set $port type bridge_slave isolated on; done",
         remove: "for port in $PORTS; do ip link set $port type bridge_slave isolated off; done",
-        reason: None,
+        reason: "is isolated",
         is_server_local: true,
     },
 ];
@@ -84,9 +84,7 @@ pub fn rules_shapers_and_routes_keep_their_effect() -> Result {
         pair.wait_until_open(member)?;
         run(barrier.add)?;
         wait_until_blocked(client, server).context(barrier.add)?;
-        if let Some(reason) = barrier.reason {
-            wait_for_reason(member, reason)?;
-        }
+        wait_for_reason(member, barrier.reason)?;
         run(barrier.remove)?;
         pair.wait_until_open(member).context(barrier.remove)?;
     }
