@@ -39,7 +39,8 @@ pub struct Flow {
     pub destination: SocketAddr,
     /// Differs from `destination` if the client uses a published port.
     pub listener: SocketAddr,
-    pub client_ttl: u32,
+    /// `None` leaves the default, and TTLs are not compared.
+    pub client_ttl: Option<u32>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -297,10 +298,10 @@ impl Ends {
     fn connect(&mut self, flow: &Flow) -> io::Result<()> {
         self.sockets[Side::Client as usize] = None;
         let client = self.bind(Side::Client, flow)?;
-        if flow.destination.is_ipv4() {
-            client.0.set_ttl_v4(flow.client_ttl)?;
-        } else {
-            client.0.set_unicast_hops_v6(flow.client_ttl)?;
+        match (flow.client_ttl, flow.destination) {
+            (Some(ttl), SocketAddr::V4(_)) => client.0.set_ttl_v4(ttl)?,
+            (Some(ttl), SocketAddr::V6(_)) => client.0.set_unicast_hops_v6(ttl)?,
+            (None, _) => {}
         }
         match client.0.connect(&flow.destination.into()) {
             Err(error) if error.raw_os_error() == Some(EINPROGRESS) => {}
@@ -325,6 +326,7 @@ impl Ends {
         socket.set_reuse_address(true)?;
         match (flow.protocol, address) {
             (Protocol::Tcp, _) => socket.set_tcp_nodelay(true)?,
+            (Protocol::Udp, _) if flow.client_ttl.is_none() => {}
             (Protocol::Udp, SocketAddr::V4(_)) => setsockopt(&socket, sockopt::Ipv4RecvTtl, &true)?,
             (Protocol::Udp, SocketAddr::V6(_)) => socket.set_recv_hoplimit_v6(true)?,
         }

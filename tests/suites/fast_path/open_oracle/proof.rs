@@ -42,7 +42,7 @@ pub fn ensure_open_pairs(
                 client_port: client_ports.next().unwrap(),
                 destination: listener,
                 listener,
-                client_ttl: 64,
+                client_ttl: None,
             };
             ensure_untracked(twins, flow)
         })?;

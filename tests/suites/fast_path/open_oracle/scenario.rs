@@ -196,7 +196,7 @@ impl<'a> Scenario<'a> {
             destination: listener,
             listener,
             // The second router of a path to another node is that node.
-            client_ttl: pick(random, [1, 2, 3, 17, 64, 64, 64, 64, 64, 64, 128, 255]),
+            client_ttl: random.choose([1, 2, 3, 17, 64, 64, 64, 64, 64, 64, 128, 255]),
         };
         let Some(host_port) = host_port else {
             return vec![direct];
@@ -204,6 +204,9 @@ impl<'a> Scenario<'a> {
         let host = NODES[server.node].1[family as usize].parse().unwrap();
         let published = Flow {
             destination: (pick(random, [host, server.gateway(family)]), host_port).into(),
+            // Within a node, br_netfilter bridges translated packets, but the fast path has them
+            // routed, which costs a hop.
+            client_ttl: direct.client_ttl.filter(|_| client.node != server.node),
             ..direct.clone()
         };
         random.shuffled([direct, published])
