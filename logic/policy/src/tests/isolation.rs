@@ -157,7 +157,7 @@ proptest! {
             let mut residents = residents(&containers);
             for resident in residents.values_mut() {
                 if has_list && resident.attached.contains(&"4".into()) {
-                    resident.ports.insert("4".into(), "5432".parse().unwrap());
+                    resident.ports.insert("4".into(), base::PortList::parse(["5432"].into_iter()).unwrap());
                 }
             }
             update(&mut isolation, residents);
