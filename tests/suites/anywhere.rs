@@ -32,6 +32,7 @@ pub fn cases() -> Vec<Case> {
         home_lab::commands_suggest_the_docker_driver_and_dns_option: lab::docker::NEEDS,
         home_lab::init_suggests_block_unencrypted_if_encryption_is_required,
         links::peer_stays_in_a_recreated_vpn_without_daemon_and_table: lab::vpn::NEEDS,
+        links::host_sends_nothing_outside_for_an_address_of_no_node: lab::vpn::NEEDS,
         links::peer_stays_in_an_ipv6_vpn: lab::vpn::NEEDS,
         links::kubernetes_node_waits_for_its_vpn_also_after_a_restart: lab::vpn::NEEDS,
         links::upgrade_and_return_over_a_vpn_lose_nothing: [&lab::vpn::NEEDS[..], &[Need::Release(PREVIOUS)]].concat(),

@@ -6,7 +6,7 @@
 //! - `drops`: counts, logs and drops the packets that a guard rejects
 //! - `masquerade`, `fixed_source`: source NAT
 //! - `to_nodes`: marks packets from pods to an encrypted peer's underlay address for the tunnel
-//! - `vpn_only`: keeps the VXLAN packets for pinned peers inside their VPNs
+//! - `vpn_only`: keeps cluster traffic inside the VPNs
 //! - `tailscale`: stops Tailscale from sending its own packets through the overlay when the overlay
 //!   runs over Tailscale
 //!
@@ -113,6 +113,8 @@ pub struct Firewall {
     uplink: String,
     /// The names of the VPNs that peers are pinned to.
     vpns: BTreeSet<String>,
+    /// Whether `underlay` names a VPN, or a link that is missing.
+    is_confined: bool,
     exits: Exits,
     is_over_tailscale: bool,
     probe_port: u16,
@@ -171,6 +173,7 @@ impl Firewall {
             endpoints: underlay.endpoints.clone(),
             vpns: pins.values().map(|vpn| vpn.name.clone()).collect(),
             pinned: pins.keys().copied().collect(),
+            is_confined: config.underlay.is_some() && underlay.vpn.is_some(),
             exits: underlay.exits.clone(),
             has_relays: underlay.has_transit() || mode.relayed_port(config).is_some(),
             is_over_tailscale: underlay.vpn.as_ref().is_some_and(Vpn::is_tailscale),
@@ -189,6 +192,7 @@ impl Firewall {
         mode: EncryptionMode,
     ) -> Self {
         let firewall = Self {
+            is_confined: config.underlay.is_some(),
             exits,
             ..Self::configured(own, uplink, config, mode)
         };

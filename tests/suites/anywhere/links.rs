@@ -129,6 +129,16 @@ pub fn peer_stays_in_a_recreated_vpn_without_daemon_and_table() -> Result {
     pair.expect_answer()
 }
 
+pub fn host_sends_nothing_outside_for_an_address_of_no_node() -> Result {
+    let pair = Pair::with_gossip(Client::SingleAddress, "wg0")?;
+    pair.expect_answer()?;
+    let capture = Capture::start(pair.internet.fabric.space(), None)?;
+    let nobody = [10, 47, 255, 9].into();
+    assert!(ping_within(pair.home.node.space(), nobody, PATIENCE).is_err());
+    assert_eq!(capture.stop()?.into_iter().find(is_for_container), None);
+    pair.sh("nft list chain inet heddle vpn-only | grep 'local counter packets [1-9]'")
+}
+
 /// The kernel doesn't enforce the link of an FDB entry for IPv6.
 pub fn peer_stays_in_an_ipv6_vpn() -> Result {
     let mut pair = Pair::with_gossip(Client::Tailscale, "fd7a:115c:a1e0::/48")?;

@@ -132,7 +132,7 @@ impl Firewall {
 
     /// Matches packets that are addressed to the cluster CIDRs but leave through an exit. Packets
     /// whose next hop is a peer, as on a direct path, don't match.
-    fn leaving(&self) -> Vec<Expr> {
+    pub(super) fn leaving(&self) -> Vec<Expr> {
         let mut packets = Vec::new();
         for &range in &self.cluster_cidrs {
             let family = IpFamily::of(range.ip());

@@ -2,6 +2,9 @@
 //!
 //! Each pinned FDB entry names its VPN too, which also holds while this table is missing. This chain
 //! covers the rest: IPv6, for which the kernel doesn't enforce that link, and multicast.
+//!
+//! If `underlay` names the VPN, the chain also drops the host's own packets for cluster addresses of
+//! no known node, which the `default_route` guard would let follow the default route.
 
 use netlink::nft::{Expr, Handle, Hook, IpFamily, Op};
 use node_host::tables::TABLE;
@@ -24,9 +27,6 @@ pub fn vpn_only_drops(nft: &mut Handle) -> netlink::Result<u64> {
 
 impl Firewall {
     pub(super) fn add_vpn_only(&self, rules: &mut FirewallRules) {
-        if self.vpns.is_empty() {
-            return;
-        }
         for vpn in &self.vpns {
             rules.add(
                 VPN_ONLY,
@@ -34,7 +34,7 @@ impl Firewall {
                 Expr::accept(),
             );
         }
-        for family in IpFamily::ALL {
+        for family in IpFamily::ALL.into_iter().filter(|_| !self.vpns.is_empty()) {
             let to_pinned = self
                 .vxlan()
                 .then(Expr::destination_in_set(family, PINNED.name(family)));
@@ -42,6 +42,28 @@ impl Firewall {
                 VPN_ONLY,
                 self.vxlan_port,
                 to_pinned.counted(),
+                Expr::drop_packet(),
+            );
+        }
+        if self.is_confined {
+            self.confine_host(rules);
+        }
+    }
+
+    fn confine_host(&self, rules: &mut FirewallRules) {
+        for (name, exit) in &self.exits.0 {
+            for &destination in &exit.exceptions {
+                let routed = Expr::destination(destination, Op::Equal)
+                    .then(Expr::output_interface(name, Op::Equal));
+                rules.add(VPN_ONLY, routed, Expr::accept());
+            }
+        }
+        // A site whose addresses overlap the cluster's may connect to the host.
+        rules.add(VPN_ONLY, Expr::ct_direction_reply(), Expr::accept());
+        for packets in self.leaving() {
+            rules.add(
+                VPN_ONLY,
+                packets.then(Expr::source_is_local(Op::Equal)).counted(),
                 Expr::drop_packet(),
             );
         }
