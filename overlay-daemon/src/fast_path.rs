@@ -39,7 +39,8 @@
 //! - `programs`: loads the programs; `links`: the thread that attaches them
 //! - `leftovers`: removes what a killed daemon of release 0.7.0 has left
 //! - `lease`: the thread that grants the lease; `members`: the open pairs
-//! - `maps`, `member_maps`, `shortcut_maps`, `layout`: the data that the daemon shares with the programs
+//! - `maps`, `member_maps`, `shortcut_maps`, `followed_ports`, `layout`: the data that the daemon
+//!   shares with the programs
 //! - `shared`: lets other features clear the flow table's paths
 //! - `connections`: the thread for steps 2, 3 and 5; `kernel`: its access to the real kernel
 //! - `obstacles`, `shortcut`: what prevents an offload, and what prevents the shortcut
@@ -51,6 +52,7 @@ mod activity;
 mod connections;
 mod correction;
 mod dns_clients;
+mod followed_ports;
 mod kernel;
 mod layout;
 mod lease;

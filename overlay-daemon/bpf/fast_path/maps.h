@@ -186,6 +186,19 @@ struct {
 	__type(value, struct way);
 } ways SEC(".maps");
 
+// A bit for the ports of each flow in `ways`, set by the daemon. Testing it costs a packet of any
+// other flow far less than a lookup.
+#define PORT_BITS 4096
+struct followed {
+	__u8 bits[PORT_BITS / 8];
+} followed SEC(".data.ports");
+
+static __always_inline struct way *find_way(struct flow *flow)
+{
+	__u32 bit = (flow->ports ^ flow->ports >> 16) % PORT_BITS;
+	return followed.bits[bit / 8] >> bit % 8 & 1 ? bpf_map_lookup_elem(&ways, flow) : 0;
+}
+
 struct rate {
 	__u64 since;
 	__u64 next_report;
@@ -393,6 +406,7 @@ static __always_inline struct scratch *own_scratch(void)
 SIZE(permit, 24);
 OFFSET(permit, devices, 8);
 OFFSET(permit, first_port, 16);
+SIZE(followed, 512);
 SIZE(lease, 32);
 SIZE(member, 24);
 SIZE(hop, 28);

@@ -71,7 +71,7 @@ static __always_inline int replay_tunnelled(struct __sk_buff *skb, struct scratc
 	OPAQUE(scratch);
 	OPAQUE(skb);
 	packet = &scratch->packet;
-	struct way *way = bpf_map_lookup_elem(&ways, &packet->flow);
+	struct way *way = find_way(&packet->flow);
 	if (way) {
 		if (!is_in_backlog(scratch) && !packet->unusual_flags && is_like_recorded(skb, scratch, way, scratch->device_index))
 			return forward(skb, scratch, way, 0);
@@ -115,7 +115,7 @@ static __always_inline int replay_flow(struct __sk_buff *skb, struct scratch *sc
 	OPAQUE(scratch);
 	OPAQUE(skb);
 	struct packet *packet = &scratch->packet;
-	struct way *way = bpf_map_lookup_elem(&ways, &packet->flow);
+	struct way *way = find_way(&packet->flow);
 	if (way) {
 		if (is_ordinary(packet) && !packet->unusual_flags && is_like_recorded(skb, scratch, way, skb->ifindex) && make_frame(skb, from))
 			return forward(skb, scratch, way, from == POD_LINK);

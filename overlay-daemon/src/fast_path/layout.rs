@@ -5,6 +5,9 @@
 /// aya needs CAP_PERFMON to detect whether the kernel supports names.
 pub const FILTER_HANDLE: u32 = 0x6865_646c;
 
+/// The size of `struct followed`.
+pub const FOLLOWED_SIZE: usize = 512;
+
 /// The size of `struct peer`.
 pub const PEER_SIZE: usize = 136;
 
@@ -73,6 +76,7 @@ mod tests {
     fn layout_constants_match_the_assertions_in_the_c_header() {
         let header = include_str!("../../bpf/fast_path/maps.h");
         for (assertion, bytes) in [
+            ("SIZE(followed", FOLLOWED_SIZE),
             ("SIZE(lease", LEASE_SIZE),
             ("SIZE(member", MEMBER_SIZE),
             ("SIZE(hop", HOP_SIZE),

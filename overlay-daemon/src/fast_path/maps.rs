@@ -9,6 +9,7 @@ use ipnetwork::IpNetwork;
 use netlink::conntrack::{Connection, Tuple};
 use tracing::debug;
 
+use super::followed_ports::FollowedPorts;
 use super::layout::{flow, report, way};
 
 /// Half the flow table's `max_entries`, since each connection has two entries.
@@ -68,6 +69,11 @@ impl Flow {
             destination: address(flow::DESTINATION),
             destination_port: u16::from_be_bytes(field(&self.0, flow::DESTINATION_PORT)),
         }
+    }
+
+    fn ports(&self) -> [u16; 2] {
+        [flow::SOURCE_PORT, flow::DESTINATION_PORT]
+            .map(|offset| u16::from_be_bytes(field(&self.0, offset)))
     }
 
     /// The flows that a connection's packets have on arrival: the original direction first, then
@@ -283,18 +289,19 @@ impl FlowEntry {
 }
 
 /// The eBPF map `ways`. Its methods take both flows of a connection, as [`Flow::of`] returns them.
-#[derive(Debug)]
 pub struct FlowTable {
     map: HashMap<MapData, [u8; flow::SIZE], [u8; way::SIZE]>,
+    ports: FollowedPorts,
     /// For packets to or from these addresses, the programs only cache a path if that end of it is
     /// a local pod or a WireGuard device.
     encrypted_cidrs: Vec<IpNetwork>,
 }
 
 impl FlowTable {
-    pub fn new(map: Map, encrypted_cidrs: Vec<IpNetwork>) -> Result<Self, MapError> {
+    pub fn new(map: Map, ports: Map, encrypted_cidrs: Vec<IpNetwork>) -> Result<Self, MapError> {
         Ok(Self {
             map: HashMap::try_from(map)?,
+            ports: FollowedPorts::new(ports)?,
             encrypted_cidrs,
         })
     }
@@ -306,6 +313,9 @@ impl FlowTable {
             FlowEntry::new(original, replies, &self.encrypted_cidrs),
             FlowEntry::new(replies, original, &self.encrypted_cidrs),
         ];
+        for flow in flows {
+            self.ports.count(flow.ports(), 1)?;
+        }
         self.set(flows, entries)
     }
 
@@ -321,8 +331,11 @@ impl FlowTable {
 
     pub fn remove(&mut self, flows: &[Flow; 2]) {
         for flow in flows {
-            // The removal fails only if there is no entry.
-            let _ = self.map.remove(&flow.0);
+            // The removal fails only if there is no entry. A bit that stays set does no harm.
+            let _ = self
+                .map
+                .remove(&flow.0)
+                .and_then(|()| self.ports.count(flow.ports(), -1));
         }
     }
 

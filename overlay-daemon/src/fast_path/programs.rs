@@ -24,6 +24,7 @@ static OBJECT: &[u8] = include_bytes_aligned!("../../bpf/fast_path.o");
 
 /// The map with an entry for each offloaded flow.
 const FLOW_TABLE: &str = "ways";
+const FOLLOWED_PORTS: &str = ".data.ports";
 /// The ring buffer through which the programs report flows.
 const REPORTS: &str = "reports";
 /// The maps for the shortcut past the VXLAN devices.
@@ -161,6 +162,7 @@ impl Programs {
         }
         let mut take_map = |name| loaded.take_map(name).ok_or_else(|| missing_map(name));
         let flows = take_map(FLOW_TABLE)?;
+        let ports = take_map(FOLLOWED_PORTS)?;
         let called = take_map(CALLED)?;
         let reports = take_map(REPORTS)?;
         let maps = Maps {
@@ -173,7 +175,7 @@ impl Programs {
             Encryption::Required => config.cluster_cidrs.clone(),
             Encryption::Auto => Vec::new(),
         };
-        flow_table.set(FlowTable::new(flows, encrypted_cidrs).map_err(problem)?);
+        flow_table.set(FlowTable::new(flows, ports, encrypted_cidrs).map_err(problem)?);
         let called = register_called_programs(&mut loaded, called, pairs)?;
         let programs = Self {
             loaded,

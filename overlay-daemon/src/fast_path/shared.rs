@@ -10,7 +10,7 @@ use super::maps::FlowTable;
 use crate::enforcement::Bypass;
 
 /// A shared handle to the flow table. The handle is empty until the programs are loaded.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub struct SharedFlowTable(Arc<Mutex<Option<FlowTable>>>);
 
 impl SharedFlowTable {

@@ -9,6 +9,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use base::daemon_table::{BLOCKED_V4, BLOCKED_V6};
+use base::with_prefix;
 use netlink::nft::{DynamicSet, Expr, Handle, Hook, IpFamily, Op, Transaction, Type};
 use node_api::Guard;
 use node_host::tables::TABLE;
@@ -84,11 +85,12 @@ impl Firewall {
         let guard = Guard::ConnectionLimit;
         for cidr in &self.masqueraded_cidrs {
             for chain in [NEW_CONNECTIONS, LOCAL_CONNECTIONS] {
-                // The node has addresses in this range too, and uses them for kubelet's probes, for
-                // example.
+                // The node uses the first two addresses of this range, as for kubelet's probes.
+                // Comparing them is cheaper than asking whether the source is local.
+                let own = with_prefix(cidr.network(), IpFamily::of(cidr.ip()).bits() - 1);
                 let pods = Expr::may_come_from(*cidr)
                     .then(Expr::source(*cidr, Op::Equal))
-                    .then(Expr::source_is_local(Op::NotEqual));
+                    .then(Expr::source(own, Op::NotEqual));
                 rules.add(chain, pods, Expr::jump(POD_CONNECTIONS));
             }
         }
