@@ -19,7 +19,7 @@ pub fn ensure_open_pairs(
 ) -> Result {
     let count = |state: &Value| state["open_packets"].as_u64();
     let counts = in_parallel(twins.fast_members().iter(), |member| {
-        Ok(count(&member.status()?["fast_path"]))
+        Ok(count(&wait_for_fast_path(member, |_| true)?))
     })?;
     let mut servers = vec![(0, "b1"), (2, "b3")];
     // Without tcx, the packets from a direct route take the slow path.

@@ -219,7 +219,8 @@ impl<'a> Scenario<'a> {
                 Cause::Pause => member.pause(true)?,
                 Cause::Obstacle => {
                     run(member.node.space(), &ban_script("tcp dport 1"))?;
-                    return wait_for_fast_path(member, |state| state["open_pairs"] == false);
+                    return wait_for_fast_path(member, |state| state["open_pairs"] == false)
+                        .map(drop);
                 }
                 _ => member.stop(cause == Cause::Kill)?,
             }
@@ -341,7 +342,7 @@ impl<'a> Scenario<'a> {
 }
 
 fn wait_for_lease(member: &Member) -> Result {
-    wait_for_fast_path(member, |state| state["open_pairs"] == true)
+    wait_for_fast_path(member, |state| state["open_pairs"] == true).map(drop)
 }
 
 fn ban_script(selector: &str) -> String {

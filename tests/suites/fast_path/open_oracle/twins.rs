@@ -53,8 +53,11 @@ const HOST_PORTS: [(&str, u16); 7] = [
 /// A connection must not depend on earlier ones.
 const CONTAINER_SETTINGS: &str =
     "sysctl -qw net.ipv4.tcp_invalid_ratelimit=0 net.ipv4.tcp_no_metrics_save=1";
-/// The entries of UDP flows must not expire during a seed.
-const NODE_SETTINGS: &str = "sysctl -qw net.netfilter.nf_conntrack_udp_timeout=600 net.netfilter.nf_conntrack_udp_timeout_stream=600";
+/// Conntrack's entries must not expire during a seed, however long a busy machine takes for it.
+const NODE_SETTINGS: &str = "cd /proc/sys/net/netfilter
+    for key in udp_timeout udp_timeout_stream tcp_timeout_fin_wait tcp_timeout_close_wait; do
+        echo 600 >nf_conntrack_$key
+    done";
 /// `heddle status` costs more CPU time than the traffic, so it runs less often than elsewhere.
 const STATUS_PAUSE: Duration = Duration::from_millis(400);
 
@@ -258,14 +261,14 @@ impl Twins {
     }
 }
 
-/// Waits until `good` accepts the status of the fast path.
-pub fn wait_for_fast_path(member: &Member, good: impl Fn(&Value) -> bool) -> Result {
+/// Waits until `good` accepts the status of the fast path, and returns that.
+pub fn wait_for_fast_path(member: &Member, good: impl Fn(&Value) -> bool) -> Result<Value> {
     let what = format!("expected fast path on {}", member.node.name());
     wait::until(wait::TIMEOUT, &what, || {
         let attempt = || {
             let state = member.status()?["fast_path"].take();
             ensure!(good(&state), "{state}");
-            Ok(())
+            Ok(state)
         };
         attempt().inspect_err(|_| sleep(STATUS_PAUSE))
     })
