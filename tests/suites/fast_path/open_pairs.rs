@@ -97,13 +97,19 @@ fn table_is_repaired_and_removed_by_cleanup() -> Result {
     let member = &mut cluster.members[0];
     let space = member.node.space().clone();
     let list_table = || sh(&space, &format!("nft list {TABLE}"));
+    let pair = Pair::between(&pods[0], &pods[2])?;
+    pair.wait_until_open(member)?;
     let before = list_table()?;
     sh(&space, "nft flush ruleset")?;
-    ensure!(wait::until(wait::TIMEOUT, TABLE, list_table)? == before);
-    Pair::between(&pods[0], &pods[2])?.wait_until_open(member)?;
+    wait::until(wait::TIMEOUT, "the repair", || {
+        let table = list_table()?;
+        ensure!(table == before, "{table} instead of {before}");
+        Ok(())
+    })?;
+    pair.wait_until_open(member)?;
 
     member.stop(false)?;
-    ensure!(list_table()? == before);
+    assert_eq!(list_table()?, before);
     member.delete_pod(&pods[0].pod)?;
     member.heddle("cleanup").ok()?;
     let rules = ruleset(&space)?;

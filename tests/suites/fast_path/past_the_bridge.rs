@@ -64,7 +64,7 @@ pub fn bridge_rules_and_physdev_matches_see_each_frame() -> Result {
         ],
         [
             "iptables -A FORWARD -m physdev --physdev-in other0 -j DROP",
-            "physdev",
+            "matches on the bridge port",
             "iptables -F FORWARD",
         ],
     ];
