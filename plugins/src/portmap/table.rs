@@ -80,11 +80,14 @@ impl PortMaps {
     }
 }
 
-/// The protocol, and the pod's address and port, of each published port.
+/// The protocol, and the pod's address and port, of each published port. `None` without the table.
 ///
 /// # Errors
 /// If the table cannot be read.
-pub fn published_targets(nft: &mut Handle) -> netlink::Result<Vec<(u8, SocketAddr)>> {
+pub fn published_targets(nft: &mut Handle) -> netlink::Result<Option<Vec<(u8, SocketAddr)>>> {
+    if !nft.has_table(TABLE)? {
+        return Ok(None);
+    }
     let mut targets = Vec::new();
     for maps in &PORT_MAPS {
         for element in nft.elements(TABLE, maps.targets)? {
@@ -95,7 +98,7 @@ pub fn published_targets(nft: &mut Handle) -> netlink::Result<Vec<(u8, SocketAdd
             }
         }
     }
-    Ok(targets)
+    Ok(Some(targets))
 }
 
 /// All maps, in lookup order.

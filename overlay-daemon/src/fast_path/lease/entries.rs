@@ -31,9 +31,11 @@ impl Entries {
         }
     }
 
-    /// Plans a sweep, because some connections may have taken the slow path.
+    /// Plans a sweep after a change, because some connections may have taken the slow path. The
+    /// change may also have removed an obstacle.
     pub fn schedule(&mut self) {
         self.due.get_or_insert(Instant::now() + SWEEP_DELAY);
+        self.outcome.take_if(|outcome| outcome.is_err());
     }
 
     /// Makes the next [`Self::check`] sweep at once.

@@ -15,7 +15,7 @@ use node_host::source_check;
 
 use super::AttachedLinks;
 use crate::fast_path::layout::FILTER_HANDLE;
-use crate::fast_path::member_maps::LocalPod;
+use crate::fast_path::member_maps::{LocalPod, Port};
 use crate::fast_path::members::SharedMembers;
 use crate::fast_path::obstacles::Obstacle;
 use crate::fast_path::programs::LinkKind;
@@ -40,6 +40,9 @@ pub struct Pods {
     links: HashMap<u32, (Link, Delivery)>,
     /// The generation of nftables at the last read, and its outcome. `None` after a change.
     last_read: Option<(u32, Result<Link, Obstacle>)>,
+    /// The published ports, as last read. They are kept while their table is missing, because the
+    /// source check returns first after a flush.
+    published: BTreeMap<IpAddr, BTreeSet<Port>>,
     inspections: Throttle,
     /// Incremented whenever pods are read because of a change.
     revision: u64,
@@ -66,6 +69,7 @@ impl Pods {
             attached: Arc::default(),
             links: HashMap::new(),
             last_read: None,
+            published: BTreeMap::new(),
             inspections: Throttle::new(MIN_INSPECTION_INTERVAL, INSPECTION_PAUSE),
             revision: 0,
         })
@@ -165,10 +169,12 @@ impl Pods {
     }
 
     fn read_pods(&mut self, bridge: &Link) -> netlink::Result<BTreeMap<IpAddr, LocalPod>> {
-        let mut published = BTreeMap::<IpAddr, BTreeSet<_>>::new();
-        if self.has_open_pairs {
-            for (protocol, target) in published_targets(&mut self.nft)? {
-                let ports = published.entry(target.ip()).or_default();
+        if self.has_open_pairs
+            && let Some(targets) = published_targets(&mut self.nft)?
+        {
+            self.published.clear();
+            for (protocol, target) in targets {
+                let ports = self.published.entry(target.ip()).or_default();
                 ports.insert((protocol, target.port()));
             }
         }
@@ -197,7 +203,13 @@ impl Pods {
                     mac,
                     mtu: link.mtu.min(bridge.mtu),
                     enters_pod: delivery == Delivery::IntoPod,
-                    published: Vec::from_iter(published.remove(&address).unwrap_or_default()),
+                    published: self
+                        .published
+                        .get(&address)
+                        .into_iter()
+                        .flatten()
+                        .copied()
+                        .collect(),
                 };
                 pods.insert(address, pod);
             }
