@@ -12,6 +12,8 @@ network daemon that connects nodes by VXLAN or direct routes.
 
 %install
 cp -R %{tree}/. %{buildroot}
+# For `prerm`.
+ln %{buildroot}/usr/bin/heddle %{buildroot}/usr/lib/heddle/heddle-%{version}
 
 %post -f %{scripts}/postinst
 %preun -f %{scripts}/prerm

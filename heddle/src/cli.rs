@@ -175,6 +175,9 @@ enum Command {
         /// Change nothing, but fail if pods would block the cleanup
         #[arg(long)]
         check: bool,
+        /// Remove only the guard missing_rules, even if there are pods; the daemon adds it again
+        #[arg(long, conflicts_with_all = ["force", "check"])]
+        guard: bool,
     },
     /// Install or remove the daemon and the CNI plugins; the plugins go where this host's container
     /// runtimes expect them
@@ -324,6 +327,7 @@ impl Command {
             Self::RotateKey => encryption::rotate_key(&settings.load_optional()?).await,
             Self::BlockUnencrypted => encryption::block_unencrypted(&settings.load()?),
             Self::Cleanup { check: true, .. } => cleanup::check(&settings.load()?),
+            Self::Cleanup { guard: true, .. } => cleanup::guard(&settings.load_optional()?),
             Self::Cleanup { force, .. } => cleanup::run(settings, force).await,
             Self::Install(install) => install.run(settings, documents::installed).await,
             Self::Cnitool(cnitool) => cnitool.run(),

@@ -3,12 +3,13 @@
 
 BPF_SOURCES := overlay-daemon/bpf
 BPF_OUTPUT ?= $(BPF_SOURCES)
-BPF_OBJECTS := fast_path.o send_frame.o
+BPF_OBJECTS := fast_path.o gate.o send_frame.o
 BPF_COMPILE = clang -O2 -target bpf -Wall -I/usr/include/$(shell uname -m)-linux-gnu -c
 
 fast-path: ## The committed objects of the eBPF programs (requires clang and llvm 14, libbpf-dev)
-	$(BPF_COMPILE) -g -fno-strict-aliasing -ffile-prefix-map=$(CURDIR)=. $(BPF_SOURCES)/fast_path.c -o $(BPF_OUTPUT)/fast_path.o
-	llvm-strip -g --remove-section=.BTF.ext $(BPF_OUTPUT)/fast_path.o
+	for name in fast_path gate; do \
+	 $(BPF_COMPILE) -g -fno-strict-aliasing -ffile-prefix-map=$(CURDIR)=. $(BPF_SOURCES)/$$name.c -o $(BPF_OUTPUT)/$$name.o && \
+	 llvm-strip -g --remove-section=.BTF.ext $(BPF_OUTPUT)/$$name.o || exit; done
 	$(BPF_COMPILE) $(BPF_SOURCES)/send_frame.c -o $(BPF_OUTPUT)/send_frame.o
 
 lint-bpf:

@@ -51,6 +51,7 @@
 #include <bpf/bpf_endian.h>
 #include <bpf/bpf_helpers.h>
 
+#include "gate.h"
 #include "fast_path/bits.h"
 #include "fast_path/maps.h"
 #include "fast_path/packet.h"

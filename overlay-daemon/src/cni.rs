@@ -28,7 +28,7 @@ use tracing::debug;
 
 use self::obstacles::Obstacles;
 use self::plugin_calls::CallDurations;
-use self::plugin_rules::PluginRules;
+pub use self::plugin_rules::PluginRules;
 use self::status_file::StatusFile;
 use self::writer::ConflistState;
 use crate::core::conditions::{Conditions, Impact};

@@ -47,6 +47,7 @@ pub(crate) const FEATURES: &[&dyn Feature] = &[
     &crate::relay::Relays,
     &crate::names::NamesFeature,
     &crate::networks::NetworksFeature,
+    &crate::gate::GateFeature,
     &crate::dns::Dns,
     &crate::join::Join,
     &crate::flows::Flows,

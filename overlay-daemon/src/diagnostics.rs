@@ -29,7 +29,7 @@ impl Feature for Diagnostics {
         ));
         state.output().send_replace(settings);
         context.spawn_endless(path_query::run(context.config.clone(), state.clone()));
-        context.spawn_endless(state.shared::<DropCounters>().run());
+        context.spawn_endless(state.shared::<DropCounters>().run(state.shared()));
         context.spawn_endless(summaries::run(state));
         Ok(())
     }

@@ -71,6 +71,7 @@ mod shortcut_maps;
 mod throttle;
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use axum::extract::{self, Path};
 use axum::routing::get;
@@ -201,6 +202,17 @@ pub enum PluginChain {
     Mixed,
     /// All plugins are Heddle's.
     Own,
+}
+
+impl PluginChain {
+    /// How long a new pod's link must stay without filters. Third-party plugins, such as the
+    /// reference `bandwidth`, can fail if it has any.
+    pub fn filter_delay(self) -> Duration {
+        match self {
+            Self::Mixed => Duration::from_secs(5),
+            Self::Own => Duration::ZERO,
+        }
+    }
 }
 
 /// Loads the programs and starts the threads. A kernel that rejects the programs is no error: the

@@ -15,6 +15,7 @@ use procfs::net::{TcpState, tcp, tcp6};
 pub use crate::egress::{
     gateway_link as egress_gateway_link, installed_handling as egress_handling,
 };
+pub use crate::gate::is_gate_closed;
 pub use crate::membership::gossip::applied_keys;
 pub use crate::overlay::firewall::accepted_peers;
 pub use crate::overlay::firewall::default_route::{UNANSWERED_TIMEOUT, unanswered_clients};

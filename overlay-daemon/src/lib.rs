@@ -37,6 +37,7 @@ mod fast_path;
 mod flows;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
+mod gate;
 pub mod inspect;
 mod join;
 mod kube;

@@ -43,13 +43,15 @@ use node_api::config::Config;
 use node_host::tables::NETWORKS_TABLE;
 use policy::isolation::PairChanges;
 
+pub use self::event_loop::NetworkRules;
 use self::event_loop::{EventLoop, NetworkRequest, RulesProblem};
 use self::host::{Host, LinuxHost};
+pub use self::segment::TABLE as SEGMENT_TABLE;
 use crate::core::conditions::{Conditions, Impact};
 use crate::core::{Cleanup, Context, Error, Feature, State, produces};
 use crate::nft::delete_table;
 
-produces!(NetworksFeature: NetworkRequest, RulesProblem);
+produces!(NetworksFeature: NetworkRequest, RulesProblem, NetworkRules);
 
 /// After a boot, this feature applies its rules before any task runs, and thus before any container
 /// starts.
@@ -72,6 +74,10 @@ impl Feature for NetworksFeature {
                 delete_table(*table).map_err(Problem::from)?;
             }
             LinuxHost::new(&context.state).set_open_pairs(Some(PairChanges::default()));
+            context
+                .state
+                .output()
+                .send_replace(NetworkRules { are_written: true });
         }
         Ok(())
     }

@@ -140,7 +140,7 @@ fn delete_with(handle: &mut Handle, table: Table) -> netlink::Result<bool> {
     without_held_packets(|| handle.delete_table(table))
 }
 
-fn replacement(table: Table, fill: impl FnOnce(&mut Transaction)) -> Transaction {
+pub(crate) fn replacement(table: Table, fill: impl FnOnce(&mut Transaction)) -> Transaction {
     let mut transaction = Transaction::new(table);
     // Deleting a missing table is an error, hence the first `add`.
     transaction.add_table();

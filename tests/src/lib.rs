@@ -121,7 +121,7 @@ pub use plugins::{
 };
 pub use processes::Processes;
 pub use programs::build_programs;
-pub use random::Random;
+pub use random::{Random, number_in_environment};
 pub use snapshot::Snapshot;
 pub use space::{Command, Disk, Output, Space};
 pub use trust::Trust;

@@ -2,6 +2,7 @@
 //! external programs.
 mod capture;
 pub mod dns;
+mod forbidden;
 mod http;
 mod icmp;
 mod interruption;
@@ -14,6 +15,7 @@ mod throughput;
 mod udp;
 
 pub use capture::Capture;
+pub use forbidden::Forbidden;
 pub use http::{http_request, http_request_with_body};
 pub use icmp::{Echo, ping, ping_within};
 pub use interruption::uninterrupted;

@@ -62,7 +62,7 @@ impl Random {
     }
 }
 
-fn number_in_environment(name: &str, default: u64) -> Result<u64> {
+pub fn number_in_environment(name: &str, default: u64) -> Result<u64> {
     let number = env::var(name).map_or(Ok(default), |text| text.parse());
     number.with_context(|| format!("{name} must be a number"))
 }

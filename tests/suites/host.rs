@@ -4,6 +4,7 @@
 pub mod access;
 mod blockades;
 mod forwarding;
+pub mod missing_rules;
 mod neighbours;
 pub mod preference;
 mod reload;
@@ -18,7 +19,7 @@ use lab::{Case, Need, Result, cases, resolved};
 use serde_json::{Value, json};
 
 pub fn cases() -> Vec<Case> {
-    let programs = ["ip", "nft", "iptables", "sysctl"].map(Need::Program);
+    let programs = ["ip", "nft", "iptables", "sysctl", "tc"].map(Need::Program);
     let current_nftables = [Need::Program(saved_ruleset::CURRENT_PROGRAMS)];
     cases![
         NEEDS.into_iter().chain(programs);
@@ -27,6 +28,11 @@ pub fn cases() -> Vec<Case> {
         reload::one_command_restores_plugin_rules_without_a_daemon,
         reload::containers_of_the_previous_release_are_restored: [Need::Release(PREVIOUS)],
         reload::saved_rules_of_deleted_containers_block_no_port,
+        missing_rules::flush_opens_nothing_on_a_host,
+        missing_rules::flush_lifts_no_policy,
+        missing_rules::saved_ruleset_opens_nothing_that_was_closed_since,
+        missing_rules::guard_is_invisible_while_the_rules_exist,
+        missing_rules::disabled_guard_is_removed,
         saved_ruleset::rules_of_plain_hosts_load_at_boot: current_nftables,
         saved_ruleset::rules_of_services_load_at_boot: current_nftables,
         saved_ruleset::rules_of_policies_load_at_boot: [current_nftables[0], Need::Program("dnsmasq"), Need::Program("dig")],

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use cli_common::output::{Failure, Result, print};
 use local_node::api;
 use node_api::config::Config;
-use overlay_daemon::commands::{Cleanup, check_cleanup};
+use overlay_daemon::commands::{Cleanup, check_cleanup, remove_gate};
 
 use crate::settings::Settings;
 use crate::{firewall, systemd};
@@ -36,6 +36,23 @@ pub async fn run(settings: &Settings, force: bool) -> Result {
 pub fn check(config: &Config) -> Result {
     check_cleanup(config)?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// `heddle cleanup --guard`.
+pub fn guard(config: &Config) -> Result {
+    print(if remove_guard(config)? {
+        "removed: the guard missing_rules"
+    } else {
+        "nothing to remove"
+    })?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Removes the guard `missing_rules`, with which an older daemon's containers would be cut off by
+/// the next flush of nftables. Returns whether it existed.
+pub(crate) fn remove_guard(config: &Config) -> Result<bool> {
+    remove_gate(config)
+        .map_err(|error| Failure::new(format!("cannot remove the guard missing_rules: {error}")))
 }
 
 /// Removes Heddle's network from Docker, and everything that the daemon created on this node.

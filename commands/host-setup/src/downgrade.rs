@@ -11,6 +11,7 @@ use clap::Args;
 use cli_common::output::{Failure, Result, exit_code};
 use local_node::client;
 
+use crate::cleanup::remove_guard;
 use crate::location;
 use crate::process::{is_this_binary, output_of};
 use crate::settings::Settings;
@@ -64,6 +65,9 @@ impl Downgrade {
             ));
         }
         previous.remove();
+        if !is_this_binary(&installed) {
+            remove_guard(&config)?;
+        }
         // If the older binary failed, it has already printed the error.
         Ok(exit_code(has_succeeded))
     }

@@ -143,6 +143,12 @@ impl Handle {
         tc::qdiscs(&mut self.0)
     }
 
+    /// Deletes a link's `clsact` qdisc with its filters, if it exists. Equivalent to
+    /// `tc qdisc delete dev NAME clsact`.
+    pub fn delete_clsact_qdisc(&mut self, index: u32) -> Result<()> {
+        tc::delete_clsact_qdisc(&mut self.0, index)
+    }
+
     /// Deletes the token bucket added by [`tc::TokenBucket::request`], if it exists. Equivalent to
     /// `tc qdisc delete dev NAME root handle 1: tbf`.
     pub fn delete_token_bucket(&mut self, index: u32) -> Result<()> {
@@ -252,6 +258,12 @@ impl Handle {
     /// `ip neighbour show dev NAME nud permanent`.
     pub fn neighbours(&mut self, dev: u32) -> Result<Vec<Neighbour>> {
         neighbour::list(&mut self.0, dev)
+    }
+
+    /// The neighbours of a link for which packets are waiting. Equivalent to
+    /// `ip neighbour show dev NAME nud incomplete`.
+    pub fn unresolved_neighbours(&mut self, dev: u32) -> Result<Vec<IpAddr>> {
+        neighbour::dump(&mut self.0, dev, neighbour::unresolved)
     }
 
     /// Lists the link's managed neighbour entries, which the kernel keeps resolved by itself.

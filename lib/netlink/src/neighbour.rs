@@ -124,6 +124,10 @@ pub(crate) fn permanent(entry: &NeighbourMessage) -> Option<Neighbour> {
     })
 }
 
+pub(crate) fn unresolved(entry: &NeighbourMessage) -> Option<IpAddr> {
+    ip_of(entry).filter(|_| entry.header.state == NeighbourState::Incomplete)
+}
+
 fn ip_of(entry: &NeighbourMessage) -> Option<IpAddr> {
     let mut attributes = entry.attributes.iter();
     attributes.find_map(|attribute| match attribute {

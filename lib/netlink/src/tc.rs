@@ -2,6 +2,8 @@
 //! packets to another link. The packet crate does not support token buckets, so the messages are
 //! encoded here (include/uapi/linux/{rtnetlink,pkt_sched,pkt_cls}.h).
 
+mod programs;
+
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -12,6 +14,7 @@ use nix::libc::{
     TCA_KIND, TCA_OPTIONS,
 };
 
+pub use self::programs::ProgramFilter;
 use crate::attributes::{
     as_array, encode_attribute, encode_nested, find_attribute, find_nested, skip, text, u32_at,
 };
@@ -30,6 +33,7 @@ const INGRESS_HANDLE: u32 = 0xffff_0000;
 const BUCKET_HANDLE: u32 = 1 << 16;
 /// Length of `struct tcmsg`.
 const HEADER_LENGTH: usize = 20;
+const ETH_P_ALL: u16 = 3;
 const TCA_TBF_PARMS: u16 = 1;
 const TCA_TBF_RATE64: u16 = 4;
 const TCA_TBF_BURST: u16 = 6;
@@ -174,7 +178,6 @@ pub fn redirect_ingress(index: u32, to: u32) -> Request {
     /// `1:1`.
     const CLASS: u32 = BUCKET_HANDLE | 1;
     const PRIORITY: u32 = 1;
-    const ETH_P_ALL: u16 = 3;
     let mut options = encode_attribute(TCA_U32_CLASSID, CLASS.to_ne_bytes().to_vec());
     options.extend(encode_attribute(TCA_U32_SEL, selector_of_all_packets()));
     options.extend(encode_nested(
@@ -240,6 +243,10 @@ pub(crate) fn delete_token_bucket(socket: &mut Socket, index: u32) -> Result<()>
 
 pub(crate) fn delete_ingress_qdisc(socket: &mut Socket, index: u32) -> Result<()> {
     delete_qdisc(socket, &TcHeader::selecting(index, INGRESS), "ingress")
+}
+
+pub(crate) fn delete_clsact_qdisc(socket: &mut Socket, index: u32) -> Result<()> {
+    delete_qdisc(socket, &TcHeader::selecting(index, INGRESS), "clsact")
 }
 
 /// Deletes the selected queueing discipline if it exists and is of this kind.

@@ -1,5 +1,4 @@
-//! The guards: rules in the table `inet heddle` that drop packets to protect the cluster.
-//! `docs/concepts/guards.md` describes them.
+//! The guards, which drop packets to protect the cluster. `docs/concepts/guards.md` describes them.
 
 use serde::{Deserialize, Serialize};
 
@@ -22,10 +21,13 @@ pub enum Guard {
     DirectAccess,
     /// Packets that are addressed to a pod, but would leave the cluster by the default route.
     DefaultRoute,
+    /// Packets of pods while the nftables tables that restrict them are missing.
+    MissingRules,
 }
 
 impl Guard {
-    pub const ALL: [Self; 7] = [
+    /// The guards that are rules in the table `inet heddle`.
+    pub const IN_TABLE: [Self; 7] = [
         Self::ConnectionLimit,
         Self::OverlayPorts,
         Self::VxlanSource,
@@ -45,10 +47,11 @@ impl Guard {
             Self::StatusRate => "status_rate",
             Self::DirectAccess => "direct_access",
             Self::DefaultRoute => "default_route",
+            Self::MissingRules => "missing_rules",
         }
     }
 
-    /// The chain that counts, logs and drops the packets.
+    /// For a guard of [`Self::IN_TABLE`], the chain that counts, logs and drops the packets.
     pub fn chain(self) -> &'static str {
         match self {
             Self::ConnectionLimit => "drop-connection-limit",
@@ -58,6 +61,7 @@ impl Guard {
             Self::StatusRate => "drop-status-rate",
             Self::DirectAccess => "drop-direct-access",
             Self::DefaultRoute => "drop-default-route",
+            Self::MissingRules => "drop-missing-rules",
         }
     }
 }

@@ -53,6 +53,11 @@ pub const NODE_TABLE: u32 = EGRESS_TABLES;
 /// kube-proxy's packet mark bit for a connection that needs source NAT.
 pub const MASQUERADE_MARK: u32 = 0x4000;
 
+/// The handles of the `tc` filters of the fast path and of the guard `missing_rules`: "hedl" and
+/// "hedg" in ASCII.
+pub const FAST_PATH_FILTER: u32 = 0x6865_646c;
+pub const GATE_FILTER: u32 = 0x6865_6467;
+
 // Bits in the first byte of a MAC address (IEEE 802, clause 8.2).
 const MAC_MULTICAST_BIT: u8 = 0x01;
 const MAC_LOCAL_BIT: u8 = 0x02;

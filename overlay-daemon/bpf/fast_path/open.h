@@ -74,11 +74,13 @@ static __always_inline struct hop *find_hop(struct scratch *scratch, __u64 *addr
 // Whether the packet needs nothing from the kernel, such as an ICMP error or fragmentation.
 static __always_inline int is_simple(struct __sk_buff *skb, struct packet *packet, __u32 mtu)
 {
-	return is_ordinary(packet) && packet->length <= mtu && packet->hop_limit > 1 && !skb->mark && !has_damaged_header(packet);
+	return is_ordinary(packet) && packet->length <= mtu && packet->hop_limit > 1 && (!skb->mark || skb->mark == TAG) && !has_damaged_header(packet);
 }
 
-static __always_inline void count_open_packet(void)
+// Counts a packet that we forward. It needs no rule, and so no tag of the gate.
+static __always_inline void take_over(struct __sk_buff *skb)
 {
+	skb->mark = 0;
 	__u64 *packets = bpf_map_lookup_elem(&open_packets, &first);
 	if (packets)
 		++*packets;
@@ -87,7 +89,7 @@ static __always_inline void count_open_packet(void)
 // Hands the frame to the pod in `scratch->destination`.
 static __always_inline int deliver(struct __sk_buff *skb, struct scratch *scratch)
 {
-	count_open_packet();
+	take_over(skb);
 	if (!scratch->destination.enters_pod)
 		return bpf_redirect(scratch->destination.link, 0);
 	if (skb->pkt_type != PACKET_HOST)
@@ -118,7 +120,7 @@ static __always_inline int route_to_peer(struct __sk_buff *skb, struct scratch *
 	// Mirrors rt_tos2priority() in include/net/route.h.
 	if (packet->flow.is_ipv4)
 		skb->priority = 0x4620 >> (packet->dscp & 6) * 2 & 0xf;
-	count_open_packet();
+	take_over(skb);
 	if (hop->gateway.nh_family == AF_UNSPEC)
 		return bpf_redirect(hop->link, 0);
 	// The kernel resolves the neighbour, and keeps checking that it is reachable.
@@ -168,12 +170,12 @@ static __always_inline int forward_open_to_pod(struct __sk_buff *skb, struct scr
 	return route_to_pod(skb, scratch);
 }
 
-// Lets an honest frame from a pod join the slow path behind the bridge. Fragments must all
-// cross the bridge, because br_netfilter reassembles them in a queue of its own.
+// Lets an honest frame from a pod join the slow path behind the bridge. Fragments must all cross the
+// bridge, because br_netfilter reassembles them in a queue of its own. So must a tagged frame,
+// because only a rule there removes the tag.
 static __always_inline int pass_bridge(struct __sk_buff *skb, struct scratch *scratch)
 {
-	if (scratch->now >= lease.bridge_until || !is_ordinary(&scratch->packet) || !is_for_gateway(&scratch->packet) || !is_honest(skb, scratch))
+	if (scratch->now >= lease.bridge_until || is_tagged(skb) || !is_ordinary(&scratch->packet) || !is_for_gateway(&scratch->packet) || !is_honest(skb, scratch))
 		return TC_ACT_UNSPEC;
-	bpf_skb_change_type(skb, PACKET_HOST);
 	return bpf_redirect(lease.bridge, BPF_F_INGRESS);
 }

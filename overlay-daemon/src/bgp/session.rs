@@ -85,7 +85,7 @@ impl SessionTask {
         let mut stream = None;
         tokio::select! {
             () = self.maintain(&mut stream) => {}
-            () = exit.requested() => {}
+            _ = exit.requested() => {}
         }
         let Some(stream) = stream else { return };
         let settled = connection::settle(&mut self.session, &stream);

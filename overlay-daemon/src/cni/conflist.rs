@@ -235,7 +235,7 @@ impl Conflist {
         // `subnetViaGateway`.
         let subnet_via_gateway = !config.network_policy
             && (config.services || self.routes_for_kube_proxy(pod_cidrs, old));
-        let clsact = self.prepares_for_fast_path(old);
+        let clsact = self.prepares_for_filters(old);
         // No `ipMasq`: the daemon masquerades, because it knows the CIDRs of the cluster.
         Bridge {
             bridge: &config.bridge,
@@ -255,8 +255,8 @@ impl Conflist {
             mtu,
             status_file: &self.status_file,
             ipam: self.ipam(pod_cidrs),
-            // The programs of the fast path need this qdisc, and adding it to the link of a running
-            // pod would drop packets.
+            // The eBPF programs need this qdisc, and adding it to the link of a running pod would
+            // drop packets.
             clsact,
             search_namespace: dns.is_some(),
             dns,
@@ -273,12 +273,14 @@ impl Conflist {
 
     /// Whether new pods get the qdisc `clsact`. It makes ADD fail if a later plugin adds an ingress
     /// qdisc, as the reference `bandwidth` does for a fixed `egressRate`.
-    fn prepares_for_fast_path(&self, old: &Value) -> bool {
+    fn prepares_for_filters(&self, old: &Value) -> bool {
         let appended = foreign_plugins::of(old, &self.chained_plugins);
         let mut further = self.chained_plugins.iter().chain(&appended);
         let adds_ingress =
             |plugin: &Value| !foreign_plugins::is_ours(plugin) && plugin["egressRate"].is_number();
-        self.config.fast_path != FastPath::Off && !further.any(adds_ingress)
+        let has_filters =
+            self.config.fast_path != FastPath::Off || self.config.may_guard_missing_rules();
+        has_filters && !further.any(adds_ingress)
     }
 
     /// Whether pods send all packets to the gateway, because kube-proxy's rules see no bridged

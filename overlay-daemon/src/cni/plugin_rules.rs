@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tracing::{error, info, warn};
 
-use crate::core::{State, publish};
+use crate::core::State;
 use crate::fast_path::SharedFlowTable;
 use crate::nft::{IPTABLES, Monitor, without_held_packets};
 
@@ -35,6 +35,8 @@ const MIN_RETRY_DELAY: Duration = Duration::from_millis(50);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// How often to poll IPVS, which sends no events for its Services.
 const IPVS_INTERVAL: Duration = Duration::from_secs(2);
+/// After this many failed repairs in a row, the tables count as restored as far as possible.
+const PATIENCE: u32 = 3;
 const RECORDS: &str = "/run/heddle-cni";
 /// Caps the per-pod warnings, so that they don't crowd out the others.
 const MAX_WARNINGS: usize = 5;
@@ -48,6 +50,9 @@ pub struct PluginRules {
     /// Whether the daemon runs in a pod that doesn't mount the plugins' records, and so cannot
     /// restore their rules.
     lacks_mounts: bool,
+    /// How often the tables may have changed, and how many of these changes have been repaired.
+    changes: u64,
+    repaired_changes: u64,
 }
 
 /// What another program changed. Repairing `Tables` also repairs `HostFirewall`, so taking the
@@ -59,6 +64,11 @@ enum Change {
 }
 
 impl PluginRules {
+    /// Whether the plugins' tables have been repaired since their last change.
+    pub fn are_restored(&self) -> bool {
+        self.repaired_changes == self.changes
+    }
+
     pub fn warnings(&self) -> impl Iterator<Item = Warning> {
         let mounts = self.lacks_mounts.then(|| {
             Warning::new(
@@ -93,18 +103,23 @@ pub fn start(config: &Config, state: &State) -> Result<(), Problem> {
             let _ = sender.send(change);
         }
     };
+    let output = state.output::<PluginRules>();
+    output.send_modify(|rules| {
+        rules.is_pending = true;
+        rules.changes += 1;
+        rules.lacks_mounts = config.is_in_pod() && !Path::new(RECORDS).exists();
+    });
     for table in repair::TABLES {
-        monitor.watch_table(table, report(Change::Tables))?;
+        let (output, report) = (output.clone(), report(Change::Tables));
+        monitor.watch_table(table, move || {
+            output.send_modify(|rules| rules.changes += 1);
+            report();
+        })?;
     }
     let iptables_chains = IPTABLES.map(|table| (table, "FORWARD"));
     for (table, chain) in iptables_chains.into_iter().chain([FIREWALLD]) {
         monitor.watch_chain(table, chain, report(Change::HostFirewall))?;
     }
-    let output = state.output::<PluginRules>();
-    output.send_modify(|rules| {
-        rules.is_pending = true;
-        rules.lacks_mounts = config.is_in_pod() && !Path::new(RECORDS).exists();
-    });
     let paths = state.shared::<SharedFlowTable>();
     base::spawn_thread("plugin-rules", move || run(&changes, &paths, &output)).map_err(
         |error| {
@@ -142,7 +157,9 @@ pub async fn follow_ipvs() -> Infallible {
 fn run(changes: &Receiver<Change>, paths: &SharedFlowTable, output: &watch::Sender<PluginRules>) {
     let mut change = Change::Tables;
     let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
+    let mut failed_repairs = 0;
     loop {
+        let table_changes = output.borrow().changes;
         let failures = repair_after(change, paths);
         for failure in &failures {
             let is_known = output.borrow().failures.contains(failure);
@@ -150,21 +167,21 @@ fn run(changes: &Receiver<Change>, paths: &SharedFlowTable, output: &watch::Send
                 error!(failure, "cannot restore the rules of a container");
             }
         }
-        let lacks_mounts = output.borrow().lacks_mounts;
         let retry_delay = if failures.is_empty() {
             backoff.reset();
+            failed_repairs = 0;
             None
         } else {
+            failed_repairs += 1;
             Some(backoff.advance())
         };
-        publish(
-            output,
-            PluginRules {
-                is_pending: false,
-                failures,
-                lacks_mounts,
-            },
-        );
+        output.send_modify(|rules| {
+            rules.is_pending = false;
+            rules.failures = failures;
+            if change == Change::Tables && !(1..PATIENCE).contains(&failed_repairs) {
+                rules.repaired_changes = table_changes;
+            }
+        });
         let Some(next) = next_change(changes, retry_delay) else {
             return;
         };

@@ -62,8 +62,10 @@ pub(super) async fn run(mut config: Config, state: State) -> Infallible {
     let is_off = known
         .await
         .is_ok_and(|availability| *availability == Availability::Off);
-    if is_off {
+    // Without eBPF, the pods' links get no filters at all.
+    if is_off && config.fast_path != FastPath::Off {
         config.fast_path = FastPath::Off;
+        config.disabled_guards.push(node_api::Guard::MissingRules);
     }
     FileWriter::new(&config, state).run().await
 }

@@ -272,11 +272,17 @@ pub struct ExitGuard(watch::Receiver<Option<Exit>>);
 
 impl ExitGuard {
     /// Waits until the daemon wants to exit. All tasks are still running at that point.
-    pub async fn requested(&mut self) {
-        let is_state_dropped = self.0.wait_for(Option::is_some).await.is_err();
-        if is_state_dropped {
-            // Nobody can request the exit any more.
-            std::future::pending().await
+    pub async fn requested(&mut self) -> Exit {
+        let requested = self
+            .0
+            .wait_for(Option::is_some)
+            .await
+            .ok()
+            .and_then(|exit| *exit);
+        match requested {
+            Some(exit) => exit,
+            // The state is dropped, so nobody can request the exit any more.
+            None => std::future::pending().await,
         }
     }
 }

@@ -21,6 +21,7 @@ use node_host::{cpu_statistics, source_check};
 use parking_lot::Mutex;
 use tracing::debug;
 
+use crate::gate::GateDrops;
 use crate::overlay::firewall::vpn_only::VPN_ONLY;
 
 /// How often the counters are read. They are also read on request, unless the last reading is less
@@ -48,19 +49,21 @@ struct Reading {
 }
 
 /// The recent readings of the counters. Clones share them.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub struct DropCounters(Arc<Mutex<Readings>>);
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 struct Readings {
     recent: VecDeque<Reading>,
     /// Kept open, because closing a netfilter socket can block.
     nft: Option<nft::Handle>,
+    gate: GateDrops,
 }
 
 impl DropCounters {
     /// Reads the counters periodically, so that a request finds an earlier reading to compare with.
-    pub async fn run(self) -> Infallible {
+    pub async fn run(self, gate: GateDrops) -> Infallible {
+        self.0.lock().gate = gate;
         let mut interval = ticks::every(READ_INTERVAL);
         loop {
             interval.tick().await;
@@ -102,6 +105,7 @@ impl Readings {
             }
         }
         let mut counters = read_kernel_counters();
+        counters.insert(Guard::MissingRules.name(), self.gate.count());
         if let Some(nft) = &mut self.nft {
             counters.extend(read_guards(nft));
         }
@@ -128,7 +132,7 @@ fn increases(
 /// Reads the drop counters of the guards, the source check and the VPN-only chain. A chain without
 /// rules counts as 0, and an unreadable one is omitted.
 fn read_guards(nft: &mut nft::Handle) -> Vec<(&'static str, u64)> {
-    let guards = Guard::ALL.map(|guard| (guard.name(), TABLE, guard.chain()));
+    let guards = Guard::IN_TABLE.map(|guard| (guard.name(), TABLE, guard.chain()));
     let source_check = (SOURCE_CHECK, source_check::TABLE, SOURCE_CHECK_CHAIN);
     let vpn_only = (OUTSIDE_VPN, TABLE, VPN_ONLY);
     let all = guards.into_iter().chain([source_check, vpn_only]);

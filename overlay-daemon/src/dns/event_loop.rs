@@ -54,7 +54,7 @@ impl<H: Host> EventLoop<H> {
     pub async fn run(mut self, mut guard: ExitGuard) -> Infallible {
         tokio::select! {
             biased;
-            () = guard.requested() => {}
+            _ = guard.requested() => {}
             never = self.follow_cidrs() => match never {},
         }
         // Leave the sockets open for the binary that replaces this one in a reload.

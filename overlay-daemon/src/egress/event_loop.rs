@@ -168,6 +168,14 @@ impl<T: ManagedTable> EgressLoop<T> {
         };
         self.report.problem = None;
         self.report.treatments = TreatmentCounts::of(plan.pods.values());
+        let own_cidrs = self
+            .overlay
+            .borrow()
+            .programmed_cidrs
+            .clone()
+            .unwrap_or_default();
+        let is_local = |pod: &IpAddr| own_cidrs.iter().any(|cidr| cidr.contains(*pod));
+        self.report.has_local_pods = plan.pods.keys().any(is_local);
         let mut changed_pods = ChangedPods::new();
         for pod in changed {
             let handling = plan.pods.get(&pod).cloned();

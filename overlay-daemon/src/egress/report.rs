@@ -18,9 +18,11 @@ use crate::membership::NodeFacts;
 
 /// The event loop's output. The default value describes the disabled feature.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct EgressReport {
+pub struct EgressReport {
     pub services: Vec<Report>,
     pub treatments: TreatmentCounts,
+    /// Whether the table has a treatment for a pod of this node.
+    pub has_local_pods: bool,
     /// Why no pod can start.
     pub problem: Option<Problem>,
     /// Why a gateway has no route.
@@ -31,7 +33,7 @@ pub(super) struct EgressReport {
 
 /// How many pod addresses have each treatment in the kernel's table.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(super) struct TreatmentCounts {
+pub struct TreatmentCounts {
     pub translated: usize,
     pub forwarded: usize,
     pub refused: usize,

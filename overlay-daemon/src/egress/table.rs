@@ -14,7 +14,7 @@ use super::exempt_destinations::ExemptDestinations;
 use super::rules::{LANS, Layout, NODES, Stage};
 use crate::nft::{ManagedTable, update_set};
 
-pub(super) const TABLE: Table = Table::new(Family::Inet, "heddle_egress");
+pub const TABLE: Table = Table::new(Family::Inet, "heddle_egress");
 
 /// The parts of the table that change at runtime.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -1,10 +1,6 @@
 //! The sizes and offsets, in bytes, of the structures in `bpf/fast_path/maps.h`. That header
 //! asserts all of them, except the offsets of first fields and of a flow's second port.
 
-/// The handle that identifies our `tc` filters: "hedl" in ASCII. The filters have no name, because
-/// aya needs CAP_PERFMON to detect whether the kernel supports names.
-pub const FILTER_HANDLE: u32 = 0x6865_646c;
-
 /// The size of `struct followed`.
 pub const FOLLOWED_SIZE: usize = 512;
 

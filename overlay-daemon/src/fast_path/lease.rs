@@ -40,7 +40,7 @@ use crate::system::waker::Waker;
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a node counts as busy after the programs' last report, which they repeat every second.
 const BUSY_TIME: Duration = Duration::from_secs(2);
-/// The pause after a change, which lets a burst of events cause one update.
+/// The least time between two updates, so that a burst of events causes few of them.
 const UPDATE_PAUSE: Duration = Duration::from_millis(10);
 
 /// The links that have the programs, by index.
@@ -129,12 +129,11 @@ impl Leases {
     pub fn run(mut self) {
         loop {
             let deadline = self.update().map(|pause| Instant::now() + pause);
+            let pause_end = Instant::now() + UPDATE_PAUSE;
             let waker = self.inputs.waker.as_fd();
             let rules = self.open_pairs.as_ref().map_or(waker, AsFd::as_fd);
             wait_readable([waker, self.events.as_fd(), rules], deadline);
-            if deadline.is_none_or(|deadline| Instant::now() < deadline) {
-                thread::sleep(UPDATE_PAUSE);
-            }
+            thread::sleep(pause_end.saturating_duration_since(Instant::now()));
         }
     }
 
@@ -152,6 +151,9 @@ impl Leases {
             return None;
         }
         let bridge = self.pods.update(&inputs.links, &self.members);
+        if bridge.is_err() {
+            self.grant(Lease::default(), revocations);
+        }
         // While the rules cannot be examined, the old lease runs out.
         if !self.obstacles.refresh() {
             return Some(UPDATE_PAUSE);

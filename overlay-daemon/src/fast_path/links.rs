@@ -25,9 +25,6 @@ use super::{FastPathState, PluginChain, Publisher};
 use crate::system::poll::wait_readable;
 use crate::system::tcx::lacks_tcx;
 
-/// How long until all plugins have probably run for a new pod. Third-party plugins, such as the
-/// `bandwidth` reference plugin, can fail if a link already has filters.
-const PLUGINS_TIME: Duration = Duration::from_secs(5);
 /// The minimum time between two updates, so that a burst of events causes one update. An RCU grace
 /// period is usually shorter.
 const MIN_UPDATE_GAP: Duration = Duration::from_millis(50);
@@ -239,11 +236,7 @@ impl Links {
         let now = Instant::now();
         Ok(match kind {
             LinkKind::Pod => {
-                // If the conflist has third-party plugins, let them run before adding filters.
-                let delay = match *self.chain.borrow() {
-                    PluginChain::Own => Duration::ZERO,
-                    PluginChain::Mixed => PLUGINS_TIME,
-                };
+                let delay = self.chain.borrow().filter_delay();
                 (Hook::Filter, AttachStage::Waiting(now + delay))
             }
             LinkKind::Vxlan | LinkKind::Wireguard => self.first_stage_of_device(index, kind)?,

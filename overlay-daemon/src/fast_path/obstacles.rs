@@ -50,7 +50,7 @@ pub enum Obstacle {
     Accounting,
     #[error("the connection helper {0:?} reads their packets")]
     Helper(String),
-    #[error("the bridge {0} has a queueing discipline")]
+    #[error("the bridge {0} has a queueing discipline or a filter")]
     BridgeQueue(String),
     #[error("the bridge {0} has receive packet steering (RPS)")]
     BridgeSteering(String),
@@ -270,9 +270,9 @@ impl ObstacleFinder {
 
     /// Fails if something on the bridge must see the packets, or moves them off the CPU on which
     /// they arrived.
-    fn check_bridge(&self) -> Result<(), Obstacle> {
+    fn check_bridge(&mut self) -> Result<(), Obstacle> {
         let Interface { index, name, .. } = &self.bridge;
-        if self.qdiscs.are_on(*index) {
+        if self.qdiscs.are_in_use(&mut self.route, *index)? {
             return Err(Obstacle::BridgeQueue(name.clone()));
         }
         let has_steering = queues::has_steering(name).map_err(|error| {

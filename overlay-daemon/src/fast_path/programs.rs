@@ -9,11 +9,11 @@ use aya::programs::{LinkOrder, ProgramError};
 use aya::{Ebpf, EbpfLoader, include_bytes_aligned};
 use nix::errno::Errno;
 use node_api::config::{Config, Encryption};
+use node_api::names::FAST_PATH_FILTER;
 use node_api::tunnels::EncryptionMode;
 use node_api::{Problem, error_chain};
 use tracing::debug;
 
-use super::layout::FILTER_HANDLE;
 use super::maps::{FlowTable, NO_FLAGS};
 use super::member_maps::MemberMaps;
 use super::shared::SharedFlowTable;
@@ -71,7 +71,12 @@ const TO_WIREGUARD: ProgramPair = ProgramPair {
 };
 /// Our filters have the lowest priority, so that other filters run first.
 const PRIORITY: u16 = u16::MAX;
-const HANDLE: TcHandle = TcHandle::new((FILTER_HANDLE >> u16::BITS) as u16, FILTER_HANDLE as u16);
+/// The filters have no name, because aya needs CAP_PERFMON to detect whether the kernel supports
+/// names.
+const HANDLE: TcHandle = TcHandle::new(
+    (FAST_PATH_FILTER >> u16::BITS) as u16,
+    FAST_PATH_FILTER as u16,
+);
 
 /// The names of the two programs for one direction of a link.
 #[derive(Clone, Copy, Debug)]

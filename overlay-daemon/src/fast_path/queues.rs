@@ -5,6 +5,8 @@ use std::path::Path;
 use std::{fs, io};
 
 use netlink::Handle;
+use netlink::tc::{Direction, Filter};
+use node_api::names::{FAST_PATH_FILTER, GATE_FILTER};
 
 /// A receive queue's sysfs files for RPS and RFS. Any nonzero digit means that the feature is on.
 const STEERING_FILES: [&str; 2] = ["rps_cpus", "rps_flow_cnt"];
@@ -14,6 +16,8 @@ const STEERING_FILES: [&str; 2] = ["rps_cpus", "rps_flow_cnt"];
 pub struct Qdiscs {
     /// The indexes of the links that have a queueing discipline, even if it only holds filters.
     links: HashSet<u32>,
+    /// Those of them that have a real queue.
+    queued_links: HashSet<u32>,
     /// Whether any link has a queue other than the kernel's default.
     pub has_shaper: bool,
 }
@@ -21,10 +25,11 @@ pub struct Qdiscs {
 impl Qdiscs {
     pub fn read(route: &mut Handle) -> netlink::Result<Self> {
         let all = route.qdiscs()?;
-        let mut queues = all.iter().filter(|qdisc| qdisc.for_filters.is_none());
+        let queues = || all.iter().filter(|qdisc| qdisc.for_filters.is_none());
         Ok(Self {
             links: all.iter().map(|qdisc| qdisc.link).collect(),
-            has_shaper: queues.any(|qdisc| !qdisc.is_default),
+            queued_links: queues().map(|qdisc| qdisc.link).collect(),
+            has_shaper: queues().any(|qdisc| !qdisc.is_default),
         })
     }
 
@@ -32,6 +37,20 @@ impl Qdiscs {
     pub fn are_on(&self, link: u32) -> bool {
         self.links.contains(&link)
     }
+
+    /// Whether the link has a queue, or another program's filter.
+    pub fn are_in_use(&self, route: &mut Handle, link: u32) -> netlink::Result<bool> {
+        if self.queued_links.contains(&link) || !self.are_on(link) {
+            return Ok(self.are_on(link));
+        }
+        let mut filters = route.clsact_filters(link, Direction::Ingress)?;
+        filters.extend(route.clsact_filters(link, Direction::Egress)?);
+        Ok(!filters.iter().all(is_own_filter))
+    }
+}
+
+pub fn is_own_filter(filter: &Filter) -> bool {
+    [FAST_PATH_FILTER, GATE_FILTER].contains(&filter.handle())
 }
 
 /// Whether a link steers incoming packets to other CPUs. Meant for bridges and VXLAN devices, which

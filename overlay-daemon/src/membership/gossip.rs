@@ -374,7 +374,7 @@ impl GossipDriver {
                     self.send(datagrams).await;
                     Input::Tick
                 }
-                () = events.exit.requested() => break,
+                _ = events.exit.requested() => break,
             };
             let mut outputs = self.gossip.handle(input, self.now());
             // Process the datagrams that are already queued, so that a single write to disk covers

@@ -64,6 +64,12 @@ pub(super) enum NetworkRequest {
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct RulesProblem(pub Option<Problem>);
 
+/// Whether this daemon has written the networks' tables, or found that none are needed.
+#[derive(Debug, Default, PartialEq)]
+pub struct NetworkRules {
+    pub are_written: bool,
+}
+
 pub(super) struct EventLoop<H: Host> {
     config: Config,
     state: State,
@@ -138,7 +144,9 @@ impl<H: Host> EventLoop<H> {
         loop {
             residents.mark_unchanged();
             let result = self.run_round().await;
-            if result.is_err() {
+            if result.is_ok() {
+                publish(&self.state.output(), NetworkRules { are_written: true });
+            } else {
                 self.host.set_open_pairs(None);
             }
             for request in requests.drain(..) {

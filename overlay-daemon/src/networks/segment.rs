@@ -29,7 +29,7 @@ pub(super) use self::one_way::FLOW_SETS;
 use crate::names::outputs::LocalResident;
 use crate::nft::update_set;
 
-pub(super) const TABLE: Table = Table::new(Family::Bridge, NETWORKS_TABLE.name);
+pub const TABLE: Table = Table::new(Family::Bridge, NETWORKS_TABLE.name);
 /// Maps a port to the chain of its class.
 const CLASSES: &str = "classes";
 /// The set of the bridge ports that are not attached to the default network.

@@ -20,7 +20,7 @@ use tracing::{debug, info, warn};
 use super::table::{Expectation, KernelTable};
 use crate::core::SharedLayer;
 use crate::core::produces;
-use crate::system::poll::wait_readable;
+use crate::system::poll::{is_readable, wait_readable};
 
 produces!(SharedLayer: Monitor);
 
@@ -127,6 +127,34 @@ impl Monitor {
         on_change: impl Fn() + Send + 'static,
     ) -> netlink::Result<()> {
         self.subscribe(Subject::Table(table), Box::new(on_change))
+    }
+
+    /// Whether one of these managed tables has drifted, or could not be written.
+    pub fn awaits_repair(&self, tables: &[Table]) -> bool {
+        self.0
+            .lock()
+            .list
+            .iter()
+            .any(|subscription| match &subscription.subject {
+                Subject::Managed(expected) => {
+                    tables.contains(&expected.table) && expected.awaits_repair()
+                }
+                Subject::Chain(..) | Subject::Table(_) => false,
+            })
+    }
+
+    /// Whether the thread has read all notifications, and dealt with those about these tables.
+    pub fn has_caught_up(&self, tables: &[Table]) -> bool {
+        let subscriptions = self.0.lock();
+        let has_unread = subscriptions
+            .socket
+            .as_ref()
+            .is_some_and(|socket| is_readable(socket.as_fd()));
+        let mut unchecked = subscriptions
+            .list
+            .iter()
+            .filter(|subscription| subscription.evidence.is_some());
+        !has_unread && !unchecked.any(|subscription| tables.contains(&subscription.subject.table()))
     }
 
     /// Has the kernel discard notifications about this writer's own transactions for as long as
@@ -312,6 +340,13 @@ impl fmt::Debug for Subscription {
 }
 
 impl Subject {
+    fn table(&self) -> Table {
+        match self {
+            Self::Managed(expected) => expected.table,
+            Self::Chain(table, _) | Self::Table(table) => *table,
+        }
+    }
+
     fn is_affected_by(&self, notification: &Notification) -> bool {
         match self {
             Self::Managed(expected) => match notification.part_of(expected.table) {

@@ -39,6 +39,8 @@ struct Written {
     /// The number of writes started. The monitor uses it to detect a write that overlapped its
     /// dump.
     revision: u64,
+    /// Whether the writer last tried to write the table, rather than to delete it.
+    is_wanted: bool,
 }
 
 impl KernelTable {
@@ -88,6 +90,7 @@ impl ManagedTable for KernelTable {
         let transaction = replacement(self.expected.table, fill);
         let mut written = self.expected.lock();
         written.begin_write();
+        written.is_wanted = true;
         // Deleting the old base chains would make the kernel drop the packets in the daemon's
         // netfilter queue.
         without_held_packets(|| self.handle.commit(&transaction))?;
@@ -117,6 +120,7 @@ impl ManagedTable for KernelTable {
         let mut written = self.expected.lock();
         // The table counts as intact again only if the comparison succeeds.
         written.begin_write();
+        written.is_wanted = true;
         let found = self.handle.fingerprint(table)?;
         let is_missing = found == Fingerprint::default();
         if is_missing {
@@ -133,6 +137,7 @@ impl ManagedTable for KernelTable {
     fn delete(&mut self) -> netlink::Result<bool> {
         let mut written = self.expected.lock();
         written.begin_write();
+        written.is_wanted = false;
         delete_with(&mut self.handle, self.expected.table)
     }
 
@@ -148,6 +153,12 @@ impl Expectation {
         let written = self.lock();
         let fingerprint = written.fingerprint.as_ref();
         fingerprint.is_some_and(|fingerprint| fingerprint.is_dynamic_set(name))
+    }
+
+    /// Whether the table should exist, but is not intact.
+    pub fn awaits_repair(&self) -> bool {
+        let written = self.lock();
+        written.is_wanted && written.fingerprint.is_none()
     }
 
     /// Whether the table counts as intact, but a dump differs from it.

@@ -282,7 +282,9 @@ impl Firewall {
             log_limit::add_sets(transaction);
             transaction.add_regular_chain(log_limit::CHAIN);
         }
-        let guards = Guard::ALL.into_iter().map(|guard| (guard.chain(), None));
+        let guards = Guard::IN_TABLE
+            .into_iter()
+            .map(|guard| (guard.chain(), None));
         let chains = guards
             .chain(CHAINS)
             .chain(sources::CHAINS)

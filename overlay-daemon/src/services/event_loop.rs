@@ -105,7 +105,7 @@ impl<T: ManagedTable, K: ServiceKernel> ServiceLoop<T, K> {
             let may_continue = is_complete && self.has_backlog && self.retry_at.is_none();
             let next_update = self.next_timed_update().filter(|_| is_complete);
             tokio::select! {
-                () = exit.requested() => break,
+                _ = exit.requested() => break,
                 () = inputs.changed() => {}
                 () = tokio::task::yield_now(), if may_continue => {}
                 () = ticks::until(self.conflicts.review_at) => {

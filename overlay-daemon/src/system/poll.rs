@@ -17,3 +17,11 @@ pub fn wait_readable<const N: usize>(descriptors: [BorrowedFd; N], deadline: Opt
     // The only expected error is EINTR, and callers check for their events on every return anyway.
     let _ = poll(&mut descriptors, timeout);
 }
+
+/// Whether a descriptor is readable. A failed check counts as yes.
+pub fn is_readable(descriptor: BorrowedFd) -> bool {
+    poll(
+        &mut [PollFd::new(descriptor, PollFlags::POLLIN)],
+        PollTimeout::ZERO,
+    ) != Ok(0)
+}

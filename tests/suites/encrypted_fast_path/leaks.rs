@@ -36,7 +36,11 @@ fn inject_faults((mut cluster, pods): (Cluster, Vec<Placed>)) -> Result {
     let load = Load::new(&pods[0], &pods[1])?;
     let forger = Forger::new(&cluster, &pods[0], &pods[1])?;
     let node = cluster.members[0].node.space().clone();
-    let faults: [(&str, Fault); 5] = [
+    let faults: [(&str, Fault); 6] = [
+        ("a flushed ruleset", &|_| {
+            sh(&node, "nft flush ruleset")?;
+            load.outlast_cache()
+        }),
         ("a deleted device", &|_| {
             sh(&node, "ip link delete wg.heddle")?;
             load.outlast_cache()
@@ -71,6 +75,7 @@ fn inject_faults((mut cluster, pods): (Cluster, Vec<Placed>)) -> Result {
         }
         // The control: without the rules, the forged datagrams arrive.
         cluster.members[0].stop(true)?;
+        cluster.members[0].heddle("cleanup --guard").ok()?;
         sh(&node, "nft flush ruleset")?;
         wait::until(wait::TIMEOUT, "forged datagram", || {
             ensure!(load.forged() > 0, "none has arrived");

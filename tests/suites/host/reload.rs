@@ -16,7 +16,7 @@ use super::{publishing_pod, single_node, start};
 use crate::portmap::portmap;
 use lab::releases::Programs;
 
-const SAVE: &str = "{ echo flush ruleset; nft list ruleset; } >/run/saved.nft";
+pub const SAVE: &str = "{ echo flush ruleset; nft list ruleset; } >/run/saved.nft";
 
 /// The sorted lines of the plugins' tables, without counters. The order of chains and elements
 /// depends on the history.
@@ -210,9 +210,10 @@ pub fn saved_rules_of_deleted_containers_block_no_port() -> Result {
     expect_open_port(&cluster, 8080)
 }
 
-/// On a busy node, the fast path records the sources that pass while the source check is missing.
+/// On a busy node without the guard `missing_rules`, the fast path records the sources that pass while
+/// the source check is missing.
 pub fn forged_flow_ends_with_the_repair() -> Result {
-    let cluster = Cluster::fixed("")?;
+    let cluster = Cluster::fixed(r#"disabled_guards = ["missing_rules"]"#)?;
     let pods = cluster.pods()?;
     let member = &cluster.members[0];
     let victim = member.add_pod("victim")?.addresses[0];

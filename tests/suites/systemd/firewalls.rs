@@ -9,9 +9,10 @@ use anyhow::{Context, ensure};
 use ipnetwork::IpNetwork;
 use lab::inspect::sh;
 use lab::probe::dns::Server;
+use lab::probe::{Forbidden, TcpEcho, echo_byte, open_echo};
 use lab::systemd::Machine;
 use lab::systemd::docker::{DOCKER, IMAGE};
-use lab::{Case, Fabric, Need, Node, Result, guide, wait};
+use lab::{Case, Fabric, Need, Node, Result, guide, number_in_environment, repeat_during, wait};
 
 use crate::systemd::host::{DEB, Host, RELEASE, TIMEOUT};
 use crate::systemd::runtimes::{PODMAN, expect_page};
@@ -249,7 +250,7 @@ fn others_keep_what_they_had(kind: &Kind) -> Result {
     let _outside = Server::start(fabric.space(), "192.0.1.1", [198, 51, 100, 1].into())?;
     host.sh("echo nameserver 192.0.1.1 >/etc/resolv.conf; heddle check")?;
 
-    host.sh(kind.reload)?;
+    kind.reload_under_traffic(&host, &first)?;
     twin.sh(kind.reload)?;
     expect_containers(&host, &twin, "after a reload")?;
 
@@ -312,6 +313,49 @@ impl Kind {
             }
         }
         Ok(())
+    }
+
+    /// Reloads lose no connection within a network, and let nothing into another.
+    fn reload_under_traffic(&self, host: &Host, peer: &Host) -> Result {
+        let pods = [
+            (host, "left", "one"),
+            (host, "right", "two"),
+            (peer, "left", "one"),
+        ];
+        let cnitool = |verb: &str, name: &str, network: &str| {
+            format!(
+                "CNI_ARGS='IgnoreUnknown=1;HEDDLE_NETWORKS={network}' heddle cnitool {verb} heddle /run/netns/{name}"
+            )
+        };
+        for (host, name, network) in pods {
+            host.sh(&format!(
+                "ip netns add {name}; {}",
+                cnitool("add", name, network)
+            ))?;
+        }
+        let [left, right, far] = pods.map(|(host, name, _)| host.pod_named(name));
+        let (left, right, far) = (left?, right?, far?);
+        let mut forbidden = Forbidden::default();
+        forbidden.add(&left.space, &right.space, &right.addresses)?;
+        let _server = TcpEcho::start(&left.space, "[::]:80".parse()?)?;
+        let connections = left
+            .addresses
+            .iter()
+            .map(|address| open_echo(&far.space, (*address, 80).into()));
+        let connections = connections.collect::<Result<Vec<_>>>()?;
+        let echo = || Ok(connections.iter().try_for_each(echo_byte)?);
+        let reload = || {
+            for _ in 0..number_in_environment("HEDDLE_RELOADS", 5)? {
+                host.sh(self.reload)?;
+                wait::until(TIMEOUT, "the repair", || {
+                    host.sh("nft list map bridge heddle_gate open")
+                })?;
+            }
+            Ok(())
+        };
+        forbidden.during(|| repeat_during(echo, reload))?;
+        pods.iter()
+            .try_for_each(|(host, name, network)| host.sh(&cnitool("del", name, network)).map(drop))
     }
 
     /// One command is enough with ufw and firewalld. With nftables, the commands of the guide come

@@ -76,7 +76,7 @@ pub struct Host {
     format: Format,
 }
 
-/// The pod `web` of a host.
+/// A pod of a host.
 #[derive(Debug)]
 pub struct Pod {
     pub space: Space,
@@ -185,7 +185,11 @@ impl Host {
     }
 
     pub fn pod(&self) -> Result<Pod> {
-        let space = self.machine.netns("web")?;
+        self.pod_named("web")
+    }
+
+    pub fn pod_named(&self, name: &str) -> Result<Pod> {
+        let space = self.machine.netns(name)?;
         let addresses = inspect::addresses(&space, "eth0")?;
         let addresses = addresses
             .iter()

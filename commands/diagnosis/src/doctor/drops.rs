@@ -28,6 +28,7 @@ const ALMOST_FULL_PERCENT: u64 = 90;
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let mut problems: Vec<_> = connection_tracking(context).into_iter().collect();
     problems.extend(unanswered_sites(context));
+    problems.extend(closed_gate(context.config));
     if let Some(status) = context.daemon_status() {
         // If the VPN is stopped, only the configuration still knows its interface.
         let uplink = context.uplink.as_ref().or(context.config.underlay.as_ref());
@@ -35,13 +36,30 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
         for (reason, count) in &status.drops {
             problems.extend(explain(reason, *count, uplink));
         }
-        for guard in Guard::ALL {
+        for guard in Guard::IN_TABLE.into_iter().chain([Guard::MissingRules]) {
             if let Some(count) = status.drops.get(guard.name()) {
                 problems.push(explain_guard(guard, *count, context.config));
             }
         }
     }
     Some(problems)
+}
+
+/// Reports that the `missing_rules` guard has stopped the pods' traffic.
+fn closed_gate(config: &Config) -> Option<NodeProblem> {
+    let subject = format!("guard {}", Guard::MissingRules.name());
+    match inspect::is_gate_closed(config) {
+        Ok(false) => None,
+        Ok(true) => Some(NodeProblem::error(
+            subject,
+            format!(
+                "it drops all packets of {}s, because Heddle's nftables tables are missing or stale",
+                workload(config)
+            ),
+            "the daemon restores them: start it, or see heddle status",
+        )),
+        Err(error) => Some(NodeProblem::unknown(subject, error)),
+    }
 }
 
 /// Warns about each site whose addresses are in the cluster CIDRs, and to which the `default_route`
@@ -178,6 +196,10 @@ fn explain_guard(guard: Guard, count: u64, config: &Config) -> NodeProblem {
             "packets for addresses in \"cluster_cidrs\" that would have followed the default route"
                 .to_owned(),
             "heddle flows --refused shows the destinations, and heddle peers whether their node is absent; if another network uses them, add a route to it",
+        ),
+        Guard::MissingRules => (
+            format!("packets of {workload}s while Heddle's nftables tables were missing"),
+            "make the firewall flush only its own tables instead of the whole ruleset",
         ),
         Guard::StatusRate => (
             "connections from unprivileged processes to the status port".to_owned(),

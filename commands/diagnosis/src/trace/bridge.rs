@@ -34,6 +34,9 @@ impl Tracer<'_> {
             // Ends the trace, with the remedy for an interface that is down.
             self.pass_interface("node", bridge, "")?;
         }
+        if bridge.name == self.config.bridge {
+            self.pass_gate()?;
+        }
         if port
             .port
             .as_ref()

@@ -1,4 +1,5 @@
-//! Traces through the guards that drop packets from pods: `connection_limit` and `overlay_ports`.
+//! Traces through the guards that drop packets from pods: `missing_rules`,
+//! `connection_limit` and `overlay_ports`.
 
 use std::net::IpAddr;
 
@@ -13,6 +14,17 @@ use super::result::{Hop, HopKind};
 use super::tracer::{Step, Tracer};
 
 impl Tracer<'_> {
+    /// Ends the trace if no frame can leave the bridge.
+    pub fn pass_gate(&mut self) -> Step {
+        if !self.require("node", "nftables", inspect::is_gate_closed(self.config))? {
+            return Step::Continue(());
+        }
+        self.end_at(guard_hop(Guard::MissingRules).lost(
+            "Heddle's nftables tables are missing or stale",
+            "the daemon restores them: start it, or see heddle status",
+        ))
+    }
+
     /// Ends the trace if a guard drops a pod's new connection as the node forwards or receives it.
     /// `dst` is the address after destination NAT. The guards do not apply to the node's own
     /// packets.

@@ -10,6 +10,7 @@ use tokio::time::sleep;
 
 use super::baseline::Baseline;
 use super::previous::Previous;
+use crate::cleanup::remove_guard;
 use crate::systemd::{Unit, daemon_log, systemctl};
 
 /// How long a new daemon must stay up to count as working. Many faults appear only once the daemon
@@ -111,9 +112,12 @@ impl Restart<'_> {
 
     async fn start_previous(&self) -> Result<()> {
         systemctl(&["daemon-reload"])?;
+        // A daemon that has crashed has not removed it.
+        let removed = remove_guard(self.config);
         let started = self.start_daemon().await;
         started.map_err(|symptom| Failure::new(format!("their daemon {symptom}")))?;
         self.previous.remove();
+        removed?;
         Baseline::remove(self.config)
     }
 }

@@ -244,6 +244,15 @@ impl Expr {
         ])
     }
 
+    /// `meta mark & BITS vmap @MAP`.
+    pub fn mark_bits_vmap(bits: u32, map: &str) -> Self {
+        Self(vec![
+            load_meta(MetaKey::Mark),
+            mask(bits.to_ne_bytes().to_vec()),
+            look_up(map, Register::Verdict),
+        ])
+    }
+
     /// `ip saddr @SET`, or `ip6 saddr`.
     pub fn source_in_set(family: IpFamily, set: &str) -> Self {
         Self::of_family(family).then(Self(vec![

@@ -368,6 +368,11 @@ impl Key {
         key.with_address(destination.ip())
     }
 
+    /// The key in a set of the type [`Type::Number`].
+    pub fn number(number: u32) -> Self {
+        Self(Vec::new()).numbered(number)
+    }
+
     /// Appends a number to the key. The part has the type `mark`, so it is in host byte order.
     #[must_use]
     pub fn numbered(mut self, number: u32) -> Self {

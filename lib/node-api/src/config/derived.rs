@@ -56,6 +56,13 @@ impl Config {
             && !self.disabled_guards.contains(&Guard::DefaultRoute)
     }
 
+    /// Whether the node may get the `missing_rules` guard. On Kubernetes, only policies and egress
+    /// addresses need it.
+    pub fn may_guard_missing_rules(&self) -> bool {
+        (self.membership != MembershipKind::Kubernetes || self.network_policy)
+            && !self.disabled_guards.contains(&Guard::MissingRules)
+    }
+
     /// The networks outside the cluster that may open connections to pods; `None` if all may.
     pub fn admitted_networks(&self) -> Option<Vec<IpNetwork>> {
         if self.membership == MembershipKind::Kubernetes && self.leaves_access_unstated() {

@@ -47,6 +47,7 @@ fn ingress_qdisc_is_left_to_other_plugins_that_need_it() {
         (Encryption::Required, FastPath::Auto, &own, true),
         (Encryption::Required, FastPath::On, &limit, false),
         (Encryption::Auto, FastPath::Auto, &limit, false),
+        (Encryption::Auto, FastPath::Off, &own, true),
     ] {
         let configured = vec![plugin.as_object().unwrap().clone()];
         let appended = json!({"plugins": [plugin]});

@@ -14,11 +14,11 @@ use node_api::config::{Config, FastPath};
 use node_host::source_check;
 
 use super::AttachedLinks;
-use crate::fast_path::layout::FILTER_HANDLE;
 use crate::fast_path::member_maps::{LocalPod, Port};
 use crate::fast_path::members::SharedMembers;
 use crate::fast_path::obstacles::Obstacle;
 use crate::fast_path::programs::LinkKind;
+use crate::fast_path::queues::is_own_filter;
 use crate::fast_path::throttle::Throttle;
 use crate::system::ebpf::kernel_is_at_least;
 use crate::system::tcx::{TcxHook, tcx_programs};
@@ -227,9 +227,7 @@ impl Pods {
         let filters = self.route.clsact_filters(link.index, Direction::Egress)?;
         // Before Linux 6.7, the pod's interface statistics would miss packets that enter directly.
         let is_unobserved = kernel_is_at_least(6, 7)
-            && filters
-                .iter()
-                .all(|filter| filter.handle() == FILTER_HANDLE)
+            && filters.iter().all(is_own_filter)
             && tcx_programs(link.index, TcxHook::Egress) == Ok(0);
         Ok(if is_unobserved {
             Delivery::IntoPod

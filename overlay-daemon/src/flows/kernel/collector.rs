@@ -69,7 +69,7 @@ impl LogRule {
             (POLICY_LOG_PREFIX, Outcome::Policy, Some(POLICY_TABLE)),
         ];
         // Guards and network isolation use their name as the log prefix.
-        let guards = Guard::ALL
+        let guards = Guard::IN_TABLE
             .iter()
             .map(|guard| guard.name())
             .chain([NO_COMMON_NETWORK, INTERNAL_NETWORK])

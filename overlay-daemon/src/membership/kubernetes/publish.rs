@@ -73,7 +73,7 @@ pub(super) async fn run(
     };
     tokio::select! {
         biased;
-        () = exit.requested() => {}
+        _ = exit.requested() => {}
         never = publisher.follow(&error) => match never {},
     }
     // Try only once, so that this daemon never overwrites its successor's condition.

@@ -11,7 +11,7 @@ impl Firewall {
     /// Fills each enabled guard's chain. The chain counts and drops every packet. If the kernel
     /// supports logging, it also logs them, up to a rate limit.
     pub(super) fn add_drops(&self, rules: &mut FirewallRules, extras: Extras) {
-        let guards: Vec<_> = Guard::ALL
+        let guards: Vec<_> = Guard::IN_TABLE
             .into_iter()
             .filter(|guard| rules.has(*guard))
             .collect();

@@ -21,6 +21,10 @@ ExecStartPre=+/usr/sbin/nft 'table inet cut { chain in { type filter hook input 
 ";
 const DROP_IN: &str = "/etc/systemd/system/heddle.service.d/cut.conf";
 
+/// Fails if the guard `missing_rules` is left, which the previous release could not open.
+const NO_GUARD: &str =
+    r#"test -z "$(nft list tables | grep heddle_gate; tc qdisc show dev cbr0 | grep clsact)""#;
+
 /// Drop-ins for heddle.service that make the service fail if its binary ends in "bad". Each is
 /// paired with the expected error. The first keeps the daemon from starting, and the second kills
 /// it soon after it has started.
@@ -105,6 +109,9 @@ pub fn crashing_build_is_rolled_back_or_replaced() -> Result {
         assert!(output.stderr.contains(cause), "{output:#?}");
         assert!(output.stderr.contains("the previous binaries run again"));
         assert_eq!(first.sh(installed)?, before);
+        if drop_in == CRASHES[0].0 {
+            first.sh(NO_GUARD)?;
+        }
         assert_eq!(site.states()?[1..], others);
         first.sh("docker exec web0 wget -qO- web1
             docker run --rm --network heddle busybox wget -qO- web2")?;
@@ -154,6 +161,7 @@ pub fn hosts_return_to_the_previous_release() -> Result {
                 .sh("heddle version")?
                 .contains(env!("CARGO_PKG_VERSION"))
         );
+        host.sh(NO_GUARD)?;
         host.sh("for name in back pg; do docker run --rm --network $name busybox sh -c :; done")?;
     }
     site.expect("host1 host2", &["upgraded"; 2])?;

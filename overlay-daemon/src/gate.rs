@@ -1,0 +1,95 @@
+//! The guard `missing_rules`: stops the pods' traffic while the tables that restrict it are missing,
+//! as after `nft flush ruleset`.
+//!
+//! Every restriction is a rule that drops packets, so a missing table would allow everything. The
+//! *gate* reverses that. Its `tc` filters, which a flush does not touch, *tag* each frame that enters
+//! the bridge, and drop each that leaves it with the tag. A small nftables table removes the tag
+//! before any other rule sees it, and the gate is *open* while that table exists. The daemon writes
+//! it last, once all restricting tables are complete.
+//!
+//! On hosts, the gate stays while the daemon is stopped. On Kubernetes, it exists only while a
+//! policy or an egress address selects a local pod, and the daemon removes it when it stops, because
+//! `helm rollback` could not.
+//!
+//! - `keeper`: decides when the gate exists and when it is open
+//! - `filters`, `program`: the filters and their eBPF programs; `table`: the nftables tables
+
+mod filters;
+mod keeper;
+mod program;
+mod table;
+
+use netlink::Handle;
+use netlink::nft::Table;
+use node_api::config::Config;
+use node_api::status::{About, Status, Warning};
+use node_api::{Problem, Severity};
+
+use self::keeper::{Keeper, Limitations};
+pub use self::program::GateDrops;
+use crate::core::conditions::Conditions;
+use crate::core::events::{self, EventDetails};
+use crate::core::{Cleanup, Context, Error, Feature, State, produces};
+use crate::nft::delete_table;
+
+const ABOUT: About = About::new("gate");
+const SUBJECT: &str = "guard missing_rules";
+
+produces!(GateFeature: Limitations, GateDrops);
+
+#[derive(Debug)]
+pub struct GateFeature;
+
+impl Feature for GateFeature {
+    fn start(&self, context: &mut Context) -> Result<(), Error> {
+        let config = context.config.clone();
+        if !config.may_guard_missing_rules() {
+            remove_gate(&config).map_err(Problem::from)?;
+            return Ok(());
+        }
+        context.track::<Limitations>();
+        let keeper = Keeper::new(&config, &context.state).map_err(Problem::from)?;
+        Ok(context.spawn_thread("gate", keeper.run())?)
+    }
+
+    fn tables(&self) -> &'static [Table] {
+        &[table::TABLE, table::LATE_TABLE]
+    }
+
+    fn conditions(&self, state: &State, conditions: &mut Conditions) {
+        let remedy = r#"let your firewall flush only its own tables, and add "missing_rules" to "disabled_guards""#;
+        let limitations = state.watch::<Limitations>();
+        conditions.warn(limitations.borrow().0.iter().map(|cause| {
+            let text = format!(
+                "the {SUBJECT} cannot stop all packets while nftables is flushed, because {cause}"
+            );
+            Warning::new(ABOUT, Severity::Warning, text, remedy)
+        }));
+    }
+
+    fn events(&self, old: &Status, new: &Status) -> Vec<EventDetails> {
+        events::of_warnings(old, new, &ABOUT, SUBJECT)
+    }
+
+    fn cleanup(&self, config: &Config, cleanup: &mut Cleanup) {
+        cleanup.record(format!("the {SUBJECT}"), remove_gate(config));
+    }
+}
+
+/// Removes the filters and the tables of the guard `missing_rules`, even if there are pods. A running
+/// daemon adds them again. Returns whether anything existed.
+///
+/// # Errors
+/// If the kernel refuses a request.
+pub fn remove_gate(config: &Config) -> netlink::Result<bool> {
+    let had_filters = filters::remove(&mut Handle::new()?, &config.bridge)?;
+    Ok(delete_table(table::TABLE)? | delete_table(table::LATE_TABLE)? | had_filters)
+}
+
+/// Whether the guard `missing_rules` drops the pods' packets.
+///
+/// # Errors
+/// If the kernel refuses a request.
+pub fn is_gate_closed(config: &Config) -> netlink::Result<bool> {
+    Ok(filters::exist(&mut Handle::new()?, &config.bridge)? && !table::is_open()?)
+}
