@@ -20,7 +20,7 @@ use itertools::Itertools;
 use lab::{Need, Random, Result};
 
 use self::scenario::Scenario;
-use self::twins::{Encryption, Twins};
+use self::twins::{Setup, Twins};
 
 pub const NEEDS: [Need; 1] = [Need::BridgeNetfilter];
 
@@ -32,13 +32,19 @@ pub fn many_seeds_behave_as_on_the_slow_path() -> Result {
     compare_seeds(200)
 }
 
-/// A seed mostly waits for daemons, so several run side by side. Each lane starts six daemons,
-/// which only pays off for many seeds.
+/// A seed mostly waits for daemons, so the setups run side by side.
 fn compare_seeds(count: u64) -> Result {
-    let seeds = Random::seeds(count)?;
-    let lanes = if seeds.clone().count() < 50 { 2 } else { 4 };
-    let by_lane = seeds.into_group_map_by(|seed| seed % lanes);
-    let failed_seeds = in_parallel(by_lane.into_values(), |seeds| find_failures(&seeds))?.concat();
+    let has_wireguard = Need::Link("wireguard").missing().is_none();
+    let by_remainder = Random::seeds(count)?.into_group_map_by(|seed| seed % 3);
+    let failed_seeds = in_parallel(by_remainder, |(remainder, seeds)| {
+        let setup = match remainder {
+            0 if has_wireguard => Setup::Encrypted,
+            1 => Setup::PastTheBridge,
+            _ => Setup::Default,
+        };
+        find_failures(setup, &seeds)
+    })?
+    .concat();
     ensure!(
         failed_seeds.is_empty(),
         "seeds {:?} have failed",
@@ -47,22 +53,16 @@ fn compare_seeds(count: u64) -> Result {
     Ok(())
 }
 
-/// Plays seeds of the same parity on the same twins, and returns those that fail.
+/// Plays the seeds on the same twins, and returns those that fail.
 #[allow(clippy::print_stdout, reason = "a long run shows its progress")]
-fn find_failures(seeds: &[u64]) -> Result<Vec<u64>> {
-    let has_wireguard = Need::Link("wireguard").missing().is_none();
-    let encryption = if has_wireguard && seeds[0].is_multiple_of(2) {
-        Encryption::Required
-    } else {
-        Encryption::Off
-    };
+fn find_failures(setup: Setup, seeds: &[u64]) -> Result<Vec<u64>> {
     let mut failed_seeds = Vec::new();
     // A failed seed leaves its twins in an unknown state.
     let mut intact_twins = None;
     for &seed in seeds {
         let mut twins = intact_twins
             .take()
-            .map_or_else(|| Twins::start(encryption), Ok)?;
+            .map_or_else(|| Twins::start(setup), Ok)?;
         let start = Instant::now();
         match Scenario::play(seed, &mut twins) {
             Ok(summary) => {
@@ -70,7 +70,7 @@ fn find_failures(seeds: &[u64]) -> Result<Vec<u64>> {
                 intact_twins = Some(twins);
             }
             Err(error) => {
-                println!("HEDDLE_SEED={seed} has failed, with {encryption:?}: {error:#}");
+                println!("HEDDLE_SEED={seed} has failed, with {setup:?}: {error:#}");
                 failed_seeds.push(seed);
             }
         }

@@ -7,7 +7,7 @@ use lab::{Random, Result, wait};
 use serde_json::Value;
 
 use super::conversation::{Conversation, Flow, Operation, Protocol};
-use super::twins::{Encryption, Family, ORDINARY_PORT, Twins, wait_for_fast_path};
+use super::twins::{Family, ORDINARY_PORT, Setup, Twins, wait_for_fast_path};
 use super::{in_parallel, pick};
 
 /// Fails unless a connection on each path leaves no conntrack entry, and the nodes count its
@@ -23,7 +23,7 @@ pub fn ensure_open_pairs(
     })?;
     let mut servers = vec![(0, "b1"), (2, "b3")];
     // Without tcx, the packets from a direct route take the slow path.
-    if has_tcx()? || twins.encryption == Encryption::Required {
+    if has_tcx()? || twins.setup == Setup::Encrypted {
         servers.push((1, "b2"));
     }
     for &(_, server) in &servers {

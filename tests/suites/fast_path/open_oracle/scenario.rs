@@ -204,8 +204,8 @@ impl<'a> Scenario<'a> {
         let host = NODES[server.node].1[family as usize].parse().unwrap();
         let published = Flow {
             destination: (pick(random, [host, server.gateway(family)]), host_port).into(),
-            // Within a node, br_netfilter bridges translated packets, but the fast path has them
-            // routed, which costs a hop.
+            // Within a node, br_netfilter bridges translated packets. If they skip the bridge, they
+            // are routed, which costs a hop.
             client_ttl: direct.client_ttl.filter(|_| client.node != server.node),
             ..direct.clone()
         };
@@ -290,19 +290,23 @@ impl<'a> Scenario<'a> {
         )
         .clone();
         // The lease outlasts the daemon, which cannot update the map.
-        let is_daemon_killed = self.random.one_in(3);
+        let is_daemon_killed = self.random.one_in(2);
         self.note(format!(
             "{interface:?} leaves, daemon killed: {is_daemon_killed}"
         ));
-        if is_daemon_killed {
-            self.twins.fast_members()[node].stop(true)?;
-        }
-        let request = self.twins.disconnect(&interface)?;
-        self.twins.ensure_no_leaks()?;
-        if is_daemon_killed {
-            self.twins.fast_members()[node].start()?;
-            self.wait_for_leases(&[node])?;
-        }
+        let request = if is_daemon_killed {
+            self.twins.on_members(node, |member| member.stop(true))?;
+            let request = self.twins.disconnect(&interface)?;
+            self.twins.ensure_no_leaks()?;
+            self.twins.on_members(node, Member::start)?;
+            request
+        } else {
+            let request = self.twins.disconnect(&interface)?;
+            // DEL does not wait for a running daemon.
+            wait::until(REPAIR_TIMEOUT, "isolation", || self.twins.ensure_no_leaks())?;
+            request
+        };
+        self.wait_for_leases(&[node])?;
         self.twins.wait_for_isolation()?;
         self.traffic
             .probe_conversations_of(guest, &mut self.random)?;

@@ -62,9 +62,11 @@ const NODE_SETTINGS: &str = "cd /proc/sys/net/netfilter
 const STATUS_PAUSE: Duration = Duration::from_millis(400);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Encryption {
-    Off,
-    Required,
+pub enum Setup {
+    Default,
+    /// Without the guard that keeps frames from skipping the bridge.
+    PastTheBridge,
+    Encrypted,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -120,17 +122,18 @@ impl Testbed {
 pub struct Twins {
     pub testbeds: [Testbed; 2],
     pub interfaces: Vec<Interface>,
-    pub encryption: Encryption,
+    pub setup: Setup,
 }
 
 impl Twins {
-    pub fn start(encryption: Encryption) -> Result<Self> {
-        let encryption_config = match encryption {
-            Encryption::Off => "",
-            Encryption::Required => REQUIRED,
+    pub fn start(setup: Setup) -> Result<Self> {
+        let settings = match setup {
+            Setup::Default => "",
+            Setup::PastTheBridge => r#"disabled_guards = ["missing_rules"]"#,
+            Setup::Encrypted => REQUIRED,
         };
         let mut testbeds = in_parallel([false, true], |has_fast_path| {
-            let config = format!("fast_path = {has_fast_path}\n{encryption_config}");
+            let config = format!("fast_path = {has_fast_path}\n{settings}");
             Ok(Testbed {
                 cluster: crate::networks::cluster(&config)?,
                 containers: Containers::default(),
@@ -139,7 +142,7 @@ impl Twins {
         let mut twins = Self {
             testbeds: [testbeds.remove(0), testbeds.remove(0)],
             interfaces: Vec::new(),
-            encryption,
+            setup,
         };
         for (node, container, interfaces) in CONTAINERS {
             for networks in interfaces {
@@ -253,6 +256,15 @@ impl Twins {
             nodes.iter().map(|node| &members[*node])
         });
         in_parallel(members, |member| work(member.node.space())).map(drop)
+    }
+
+    /// Calls `work` for this node of both twins.
+    pub fn on_members(&mut self, node: usize, work: fn(&mut Member) -> Result) -> Result {
+        let members = self
+            .testbeds
+            .iter_mut()
+            .map(|it| &mut it.cluster.members[node]);
+        in_parallel(members, work).map(drop)
     }
 
     /// The nodes with the fast path.
