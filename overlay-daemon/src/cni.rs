@@ -35,7 +35,7 @@ use crate::core::conditions::{Conditions, Impact};
 use crate::core::produces;
 use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
 
-produces!(Cni: ConflistState, CallDurations, Obstacles, PluginRules, PodNetwork, crate::fast_path::PluginChain);
+produces!(Cni: ConflistState, CallDurations, Obstacles, PluginRules, PodNetwork, crate::system::pod_links::PluginChain);
 
 #[derive(Debug)]
 pub struct Cni;

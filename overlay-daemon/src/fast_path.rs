@@ -43,7 +43,7 @@
 //!   shares with the programs
 //! - `shared`: lets other features clear the flow table's paths
 //! - `connections`: the thread for steps 2, 3 and 5; `kernel`: its access to the real kernel
-//! - `obstacles`, `shortcut`: what prevents an offload, and what prevents the shortcut
+//! - `obstacles`, `shortcut`: find the `obstacle` to an offload, and to the shortcut
 //! - `queues`, `padding`, `dns_clients`: inputs to those checks; `throttle`: limits their CPU time
 //! - `activity`: whether a connection is busy or idle
 //! - `correction`: the changes to conntrack entries
@@ -61,6 +61,7 @@ mod links;
 mod maps;
 mod member_maps;
 mod members;
+mod obstacle;
 mod obstacles;
 mod padding;
 mod programs;
@@ -71,7 +72,6 @@ mod shortcut_maps;
 mod throttle;
 
 use std::net::IpAddr;
-use std::time::Duration;
 
 use axum::extract::{self, Path};
 use axum::routing::get;
@@ -97,7 +97,7 @@ pub use self::members::SharedMembers;
 use self::obstacles::ObstacleFinder;
 use self::programs::{Maps, Programs};
 pub use self::shared::SharedFlowTable;
-use self::shortcut_maps::{PeerCache, ShortcutMap};
+use self::shortcut_maps::PeerCache;
 use crate::core::produces;
 use crate::core::{Cleanup, Context, Error, Feature, Metrics, State};
 use crate::nft::delete_table;
@@ -194,34 +194,13 @@ pub enum Availability {
     Off,
 }
 
-/// The plugins that the runtime executes for a new pod. Published by the conflist writer.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum PluginChain {
-    /// Some plugins may come from other projects.
-    #[default]
-    Mixed,
-    /// All plugins are Heddle's.
-    Own,
-}
-
-impl PluginChain {
-    /// How long a new pod's link must stay without filters. Third-party plugins, such as the
-    /// reference `bandwidth`, can fail if it has any.
-    pub fn filter_delay(self) -> Duration {
-        match self {
-            Self::Mixed => Duration::from_secs(5),
-            Self::Own => Duration::ZERO,
-        }
-    }
-}
-
 /// Loads the programs and starts the threads. A kernel that rejects the programs is no error: the
 /// status gives the reason.
 fn start(config: &Config, state: &State) -> Result<Availability, Problem> {
     let flow_table = state.shared::<SharedFlowTable>();
     match Programs::load(config, state.encryption(), &flow_table) {
         Ok((programs, maps)) => {
-            start_threads(config, state, programs, maps)?;
+            start_threads(config, state, programs, maps).map_err(start_problem)?;
             Ok(Availability::On)
         }
         Err(problem) => {
@@ -242,14 +221,12 @@ fn start_threads(
     state: &State,
     programs: Programs,
     maps: Maps,
-) -> Result<(), Problem> {
+) -> Result<(), Box<dyn std::error::Error>> {
     let flow_table = state.shared::<SharedFlowTable>();
-    let shortcut = ShortcutMap::new(maps.shortcut).map_err(start_problem)?;
-    let peers = PeerCache::new(maps.peers).map_err(start_problem)?;
-    let lease = LeaseInputs::new(Waker::new().map_err(start_problem)?);
+    let lease = LeaseInputs::new(Waker::new()?);
     let members = state.shared::<SharedMembers>();
     members.lock().load(maps.members, lease.waker.clone());
-    clear_caches_with_routes(state, peers);
+    clear_caches_with_routes(state, maps.peers);
 
     let publisher = Publisher(state.output());
     publisher.0.send_replace(Some(FastPathState::default()));
@@ -260,13 +237,11 @@ fn start_threads(
         programs,
         lease.clone(),
         publisher.clone(),
-    )
-    .map_err(start_problem)?;
+    )?;
 
     let obstacles = || {
         let own_tables = state.tables().map(|table| table.name).collect();
         ObstacleFinder::new(config, state.encryption(), own_tables, state.shared())
-            .map_err(start_problem)
     };
     let leases = Leases::new(
         config,
@@ -275,22 +250,20 @@ fn start_threads(
         obstacles()?,
         &state.shared(),
         publisher.clone(),
-    )
-    .map_err(start_problem)?;
+    )?;
     let kernel = FastPathKernel::new(
         config,
         obstacles()?,
         maps.reports,
-        shortcut,
+        maps.shortcut,
         lease,
         flow_table,
-    )
-    .map_err(start_problem)?;
+    )?;
     let connections = Connections::new(kernel, config.cluster_cidrs.clone(), publisher);
 
-    spawn_thread("fast-path", move || links.run()).map_err(start_problem)?;
-    spawn_thread("fast-path-lease", move || leases.run()).map_err(start_problem)?;
-    spawn_thread("fast-path-conns", move || connections.run()).map_err(start_problem)?;
+    spawn_thread("fast-path", move || links.run())?;
+    spawn_thread("fast-path-lease", move || leases.run())?;
+    spawn_thread("fast-path-conns", move || connections.run())?;
     Ok(())
 }
 

@@ -57,7 +57,7 @@ impl Feature for GateFeature {
     }
 
     fn conditions(&self, state: &State, conditions: &mut Conditions) {
-        let remedy = r#"let your firewall flush only its own tables, and add "missing_rules" to "disabled_guards""#;
+        let remedy = "make the firewall flush only its own tables instead of the whole ruleset";
         let limitations = state.watch::<Limitations>();
         conditions.warn(limitations.borrow().0.iter().map(|cause| {
             let text = format!(

@@ -9,6 +9,7 @@ pub mod frames;
 pub mod link_events;
 pub mod name_conflict;
 pub mod notify;
+pub mod pod_links;
 pub mod poll;
 pub mod port_holder;
 pub(crate) mod random;

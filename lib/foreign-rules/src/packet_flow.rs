@@ -75,6 +75,16 @@ pub struct Interface {
     pub is_port: bool,
 }
 
+impl From<&netlink::Link> for Interface {
+    fn from(link: &netlink::Link) -> Self {
+        Self {
+            index: link.index,
+            name: link.name.clone(),
+            is_port: false,
+        }
+    }
+}
+
 impl Interface {
     /// Stands for the link of any pod. Only the start of its name is known.
     pub(super) fn any_pod_link() -> Self {

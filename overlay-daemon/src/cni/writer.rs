@@ -16,10 +16,11 @@ use crate::core::conditions::{Condition, Impact};
 use crate::core::events::{EventDetails, EventKind};
 use crate::core::health::{Health, Verdict};
 use crate::core::{State, publish};
-use crate::fast_path::{Availability, PluginChain};
+use crate::fast_path::Availability;
 use crate::membership::Membership;
 use crate::overlay::OverlayReport;
 use crate::overlay::underlay::Underlay;
+use crate::system::pod_links::PluginChain;
 
 /// How often to check the files even if no input has changed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -31,8 +31,8 @@ use super::Publisher;
 use super::activity::{Activity, Packets};
 use super::correction::{Conntrack, TcpCondition, correct};
 use super::maps::{Ends, Flow, MAX_CONNECTIONS, Mode, Observation, ProgramReport, Sample};
-use super::obstacles::{Obstacle, OffloadVerdict};
-use super::shortcut::ShortcutObstacle;
+use super::obstacle::Obstacle;
+use super::obstacles::OffloadVerdict;
 use super::shortcut_maps::ShortcutConfig;
 
 /// The delay between an offload or a report and the next check.
@@ -100,7 +100,7 @@ pub trait ConnectionKernel: Conntrack {
 
     /// Looks for something that rules out the shortcut. Returns `None` if it is too early to look
     /// again.
-    fn examine_shortcut(&mut self) -> Option<Result<ShortcutConfig, ShortcutObstacle>>;
+    fn examine_shortcut(&mut self) -> Option<Result<ShortcutConfig, Obstacle>>;
 
     fn configure_shortcut(&mut self, config: &ShortcutConfig) -> Result<(), MapError>;
 }
@@ -375,13 +375,9 @@ impl<K: ConnectionKernel> Connections<K> {
         let outcome = self
             .kernel
             .examine_connection(connection, entry, ends, earlier);
-        match outcome {
-            Ok(verdict) => Some(verdict),
-            Err(obstacle) => {
-                self.note_obstacle(obstacle);
-                None
-            }
-        }
+        outcome
+            .map_err(|obstacle| self.note_obstacle(obstacle))
+            .ok()
     }
 
     /// Moves an obstacle to the top of the status list.

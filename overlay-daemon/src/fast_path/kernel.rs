@@ -16,9 +16,9 @@ use super::connections::ConnectionKernel;
 use super::correction::Conntrack;
 use super::lease::LeaseInputs;
 use super::maps::{Ends, Flow, Mode, Observation, ProgramReport};
-use super::obstacles::{Obstacle, ObstacleFinder, OffloadVerdict};
+use super::obstacle::Obstacle;
+use super::obstacles::{ObstacleFinder, OffloadVerdict};
 use super::shared::SharedFlowTable;
-use super::shortcut::ShortcutObstacle;
 use super::shortcut_maps::{ShortcutConfig, ShortcutMap};
 use crate::system::poll::wait_readable;
 
@@ -141,7 +141,7 @@ impl ConnectionKernel for FastPathKernel {
             .examine_connection(connection, entry, ends, earlier)
     }
 
-    fn examine_shortcut(&mut self) -> Option<Result<ShortcutConfig, ShortcutObstacle>> {
+    fn examine_shortcut(&mut self) -> Option<Result<ShortcutConfig, Obstacle>> {
         self.obstacles.examine_shortcut()
     }
 

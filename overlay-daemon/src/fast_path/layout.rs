@@ -1,24 +1,14 @@
 //! The sizes and offsets, in bytes, of the structures in `bpf/fast_path/maps.h`. That header
 //! asserts all of them, except the offsets of first fields and of a flow's second port.
 
-/// The size of `struct followed`.
+/// The structures that the daemon writes as a whole, or never.
 pub const FOLLOWED_SIZE: usize = 512;
-
-/// The size of `struct peer`.
 pub const PEER_SIZE: usize = 136;
-
-/// The sizes of the structures for open pairs. `member_maps` writes their fields in order.
+pub const PERMIT_SIZE: usize = 24;
 pub const LEASE_SIZE: usize = 32;
 pub const MEMBER_SIZE: usize = 24;
 pub const HOP_SIZE: usize = 28;
 pub const ENDPOINT_SIZE: usize = 24;
-
-/// `struct permit`: the configuration of the shortcut.
-pub mod permit {
-    pub const SIZE: usize = 24;
-    pub const DEVICES: usize = 8;
-    pub const PORTS: usize = 16;
-}
 
 /// `struct flow`.
 pub mod flow {
@@ -78,9 +68,7 @@ mod tests {
             ("SIZE(hop", HOP_SIZE),
             ("SIZE(endpoint", ENDPOINT_SIZE),
             ("SIZE(peer", PEER_SIZE),
-            ("SIZE(permit", permit::SIZE),
-            ("OFFSET(permit, devices", permit::DEVICES),
-            ("OFFSET(permit, first_port", permit::PORTS),
+            ("SIZE(permit", PERMIT_SIZE),
             ("SIZE(flow", flow::SIZE),
             ("OFFSET(flow, destination", flow::DESTINATION),
             ("OFFSET(flow, ports", flow::SOURCE_PORT),

@@ -6,12 +6,12 @@
 //! There are two hooks. tcx (Linux 6.6) needs no setup on the link, and its programs run before all
 //! filters. `tc` filters need the `clsact` queueing discipline; a link that has it is *prepared*.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::os::fd::AsFd;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use netlink::tc::FilterQdisc;
+use netlink::tc::{self, FilterQdisc};
 use netlink::{Event, Handle, Link, Monitor};
 use node_api::config::Config;
 use node_api::names::{DEVICE, DEVICES, TUNNELS};
@@ -20,8 +20,9 @@ use tokio::sync::watch;
 use tracing::{debug, warn};
 
 use super::lease::LeaseInputs;
-use super::programs::{AttachedPrograms, Hook, LinkKind, Programs, prepare};
-use super::{FastPathState, PluginChain, Publisher};
+use super::programs::{AttachedPrograms, Hook, LinkKind, Programs};
+use super::{FastPathState, Publisher};
+use crate::system::pod_links::{ChangedLinks, PluginChain, leads_to_pod};
 use crate::system::poll::wait_readable;
 use crate::system::tcx::lacks_tcx;
 
@@ -84,27 +85,6 @@ impl AttachStage {
     }
 }
 
-/// The links that may have changed since they were read.
-enum ChangedLinks {
-    All,
-    Only(BTreeSet<u32>),
-}
-
-impl ChangedLinks {
-    fn contains(&self, index: u32) -> bool {
-        match self {
-            Self::All => true,
-            Self::Only(indexes) => indexes.contains(&index),
-        }
-    }
-
-    fn insert(&mut self, index: u32) {
-        if let Self::Only(indexes) = self {
-            indexes.insert(index);
-        }
-    }
-}
-
 impl Links {
     pub fn new(
         config: &Config,
@@ -139,7 +119,7 @@ impl Links {
                 continue;
             }
             for link in self.links.values_mut() {
-                link.advance(&mut self.programs);
+                link.advance(&mut self.programs, &mut self.route);
             }
             let links = self.links.values();
             let attached = links.filter(|link| matches!(link.stage, AttachStage::Attached { .. }));
@@ -157,11 +137,11 @@ impl Links {
             .retain(|index, link| link.kind != LinkKind::Uplink || Some(*index) == uplink);
         // The uplink can change without an event for the new one, so it is always read.
         if let Some(uplink) = uplink {
-            changed.insert(uplink);
+            changed.note(Event::Link(uplink));
         }
         let bridge = self.route.link(&self.bridge)?.map(|bridge| bridge.index);
         let mut wanted = BTreeMap::new();
-        for link in self.read_links(&changed)? {
+        for link in changed.read(&mut self.route)? {
             let kind = kind_of(&link, uplink, bridge)
                 .filter(|kind| self.has_tunnels || *kind != LinkKind::Wireguard);
             if let Some(kind) = kind {
@@ -189,20 +169,6 @@ impl Links {
         }
         let has_filters = self.route.filter_qdisc(index)?.is_some();
         Ok(if has_filters { None } else { Some(index) })
-    }
-
-    /// The changed links that still exist.
-    fn read_links(&mut self, changed: &ChangedLinks) -> netlink::Result<Vec<Link>> {
-        let ChangedLinks::Only(indexes) = changed else {
-            return self.route.links();
-        };
-        let mut links = Vec::new();
-        for index in indexes {
-            if let Some(link) = self.route.link_by_index(*index)? {
-                links.push(link);
-            }
-        }
-        Ok(links)
     }
 
     /// Starts tracking a link. A known link keeps its stage, unless it needs a different hook or a
@@ -315,49 +281,32 @@ impl Links {
         });
         wait_readable([self.events.as_fd()], due_times.min());
         thread::sleep(MIN_UPDATE_GAP);
-        let mut changed = ChangedLinks::Only(BTreeSet::new());
-        let drained = self.events.drain(|event| match event {
-            Event::Link(index) => changed.insert(index),
-            // Events were lost.
-            _ => changed = ChangedLinks::All,
-        });
-        match drained {
-            Ok(()) => changed,
-            Err(error) => {
-                warn!(%error, "cannot read kernel events");
-                ChangedLinks::All
-            }
+        let mut changed = ChangedLinks::NONE;
+        if let Err(error) = self.events.drain(|event| changed.note(event)) {
+            warn!(%error, "cannot read kernel events");
+            return ChangedLinks::All;
         }
+        changed
     }
 }
 
 impl KnownLink {
     /// Takes the link to its next stage, if that is due.
-    fn advance(&mut self, programs: &mut Programs) {
+    fn advance(&mut self, programs: &mut Programs, route: &mut Handle) {
         match self.stage {
-            AttachStage::Waiting(time) if time <= Instant::now() => self.enable_filters(),
-            AttachStage::Prepared => self.attach(programs),
+            // The `bridge` plugin has added `clsact` to a pod's link before bringing it up. Adding it
+            // later would drop packets.
+            AttachStage::Waiting(time) if time <= Instant::now() => {
+                self.stage = AttachStage::Prepared
+            }
+            AttachStage::Prepared => self.attach(programs, route),
             _ => {}
         }
     }
 
-    /// Prepares the link for filters. For a pod's link, this only advances the stage.
-    fn enable_filters(&mut self) {
-        // The `bridge` plugin added `clsact` to the pod's link before bringing it up. Adding it
-        // later would drop packets.
-        if self.kind == LinkKind::Pod {
-            self.stage = AttachStage::Prepared;
-            return;
-        }
-        self.stage = match prepare(self.index) {
-            Ok(()) => AttachStage::Prepared,
-            Err(problem) => AttachStage::Failed(problem.cause),
-        };
-    }
-
     /// Attaches the programs. On failure, falls back to another hook if possible, and otherwise
     /// enters `AttachStage::Failed`.
-    fn attach(&mut self, programs: &mut Programs) {
+    fn attach(&mut self, programs: &mut Programs, route: &mut Handle) {
         let problem = match programs.attach(self.index, self.kind, self.hook) {
             Ok(_programs) => {
                 self.stage = AttachStage::Attached { _programs };
@@ -370,7 +319,12 @@ impl KnownLink {
         // so we don't add a queueing discipline to it.
         if self.kind == LinkKind::Vxlan && self.hook == Hook::Tcx {
             self.hook = Hook::Filter;
-            self.enable_filters();
+            // The filters follow in the next round: within an RCU grace period, adding one blocks.
+            if let Err(error) = route.execute(vec![tc::add_clsact_qdisc(self.index)])
+                && !error.is_already_exists()
+            {
+                self.stage = AttachStage::Failed(error.to_string());
+            }
         } else {
             self.stage = AttachStage::Failed(problem.cause);
         }
@@ -391,9 +345,7 @@ fn kind_of(link: &Link, uplink: Option<u32>, bridge: Option<u32>) -> Option<Link
         // The programs expect an Ethernet header.
         return link.mac.is_some().then_some(LinkKind::Uplink);
     }
-    let leads_to_pod = link.kind.as_deref() == Some("veth") && link.peer_netns_id.is_some();
-    let is_on_bridge = bridge.is_some() && link.master == bridge;
-    (leads_to_pod && is_on_bridge).then_some(LinkKind::Pod)
+    leads_to_pod(link, bridge?).then_some(LinkKind::Pod)
 }
 
 /// The index of the link that has the first VXLAN device's local address.

@@ -26,23 +26,14 @@ pub struct Flow([u8; flow::SIZE]);
 
 impl Flow {
     pub fn new(protocol: u8, packets: &Tuple) -> Self {
-        let mut bytes = [0; flow::SIZE];
-        let mut put = |offset: usize, value: &[u8]| {
-            bytes[offset..][..value.len()].copy_from_slice(value);
-        };
-        put(flow::SOURCE, &address_bytes(packets.source));
-        put(flow::DESTINATION, &address_bytes(packets.destination));
-        put(flow::SOURCE_PORT, &packets.source_port.to_be_bytes());
-        put(
-            flow::DESTINATION_PORT,
+        Self(pack(&[
+            &address_bytes(packets.source),
+            &address_bytes(packets.destination),
+            &packets.source_port.to_be_bytes(),
             &packets.destination_port.to_be_bytes(),
-        );
-        put(flow::PROTOCOL, &u16::from(protocol).to_ne_bytes());
-        put(
-            flow::IS_IPV4,
+            &u16::from(protocol).to_ne_bytes(),
             &u16::from(packets.source.is_ipv4()).to_ne_bytes(),
-        );
-        Self(bytes)
+        ]))
     }
 
     /// Reads the flow that is embedded in another structure at `offset`.
@@ -340,10 +331,12 @@ impl FlowTable {
     }
 
     /// Expires each cached path for which `is_refused` returns true. `is_refused` receives the
-    /// protocol number, and the addresses and ports as the `forward` hook sees them. If an update
-    /// fails, the path still expires by itself within a second.
+    /// protocol number, and the addresses and ports as the `forward` hook sees them. If a read or an
+    /// update fails, the path still expires by itself within a second.
     pub fn remove_paths(&mut self, mut is_refused: impl FnMut(u8, &Tuple) -> bool) {
-        for (arriving, leaving) in self.translations() {
+        let entries: Vec<_> = self.map.iter().flatten().collect();
+        for (flow, entry) in entries {
+            let (arriving, leaving) = (Flow(flow), FlowEntry(entry).leaving());
             let forwarded = arriving.packets().routed(&leaving.packets());
             if !is_refused(arriving.protocol(), &forwarded) {
                 continue;
@@ -358,18 +351,6 @@ impl FlowTable {
     fn expire(&mut self, flows: &[Flow; 2]) -> Result<(), MapError> {
         let entries = self.get(flows)?;
         self.set(flows, entries.map(FlowEntry::expired))
-    }
-
-    /// Lists each entry's flow before and after NAT. Unreadable entries are logged and skipped.
-    fn translations(&self) -> Vec<(Flow, Flow)> {
-        let mut translations = Vec::new();
-        for item in self.map.iter() {
-            match item {
-                Ok((flow, entry)) => translations.push((Flow(flow), FlowEntry(entry).leaving())),
-                Err(error) => debug!(%error, "cannot list a recorded path"),
-            }
-        }
-        translations
     }
 
     fn get(&self, [original, replies]: &[Flow; 2]) -> Result<[FlowEntry; 2], MapError> {
@@ -395,6 +376,12 @@ pub fn address_bytes(address: IpAddr) -> [u8; 16] {
         IpAddr::V4(address) => address.to_ipv6_compatible().octets(),
         IpAddr::V6(address) => address.octets(),
     }
+}
+
+/// A structure with these fields, followed by zeros.
+pub fn pack<const N: usize>(fields: &[&[u8]]) -> [u8; N] {
+    let mut bytes = fields.iter().copied().flatten().copied();
+    std::array::from_fn(|_| bytes.next().unwrap_or(0))
 }
 
 /// The `N` bytes at an offset. The assertions described in `layout` keep it within bounds.

@@ -13,7 +13,7 @@ use nix::libc::{AF_INET, AF_INET6, AF_UNSPEC, ETH_P_IP, ETH_P_IPV6};
 use policy::isolation::{Class, DEFAULT_CLASS};
 
 use super::layout::{ENDPOINT_SIZE, HOP_SIZE, LEASE_SIZE, MEMBER_SIZE};
-use super::maps::{NO_FLAGS, address_bytes};
+use super::maps::{NO_FLAGS, address_bytes, pack};
 use crate::system::clocks::monotonic_time;
 
 /// How long the programs go on without the daemon.
@@ -173,10 +173,4 @@ fn set<K: Plain, V: Plain>(
     // The removal fails only if there is no entry.
     let _ = map.remove(&key);
     Ok(())
-}
-
-/// A structure with these fields, followed by zeros.
-fn pack<const N: usize>(fields: &[&[u8]]) -> [u8; N] {
-    let mut bytes = fields.iter().copied().flatten().copied();
-    std::array::from_fn(|_| bytes.next().unwrap_or(0))
 }

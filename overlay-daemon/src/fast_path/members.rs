@@ -14,7 +14,7 @@ use parking_lot::{Mutex, MutexGuard};
 use policy::isolation::{Class, DEFAULT_CLASS, PairChanges};
 
 use super::member_maps::{Hop, Lease, LocalPod, MemberMaps, Port};
-use super::obstacles::Obstacle;
+use super::obstacle::Obstacle;
 use crate::system::waker::Waker;
 
 /// A shared handle to the [`Members`].

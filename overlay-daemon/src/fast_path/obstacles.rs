@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use base::IpFamily;
 use foreign_rules::{Interface, PacketFlow, PacketRule, Role, Ruleset, UDP, has_legacy_ebtables};
-use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use netlink::conntrack::{Connection, Tracked};
 use netlink::{Handle, nft, sysctl, xfrm};
@@ -25,12 +24,13 @@ use node_host::forwarding::bridge_netfilter;
 
 use super::dns_clients::DnsClients;
 use super::maps::{End, Ends, Forwarding, Transmission};
+use super::obstacle::{Obstacle, count_programs};
 use super::padding;
 use super::queues::{self, Qdiscs};
-use super::shortcut::{self, ShortcutObstacle};
+use super::shortcut;
 use super::shortcut_maps::ShortcutConfig;
 use super::throttle::Throttle;
-use crate::system::tcx::{TcxHook, tcx_programs};
+use crate::system::tcx::TcxHook;
 
 /// The minimum interval for polling state that has no change notifications.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -40,67 +40,6 @@ const POLL_PAUSE: u32 = 200;
 const SHORT_PAUSE: u32 = 20;
 /// The minimum time between two examinations of the shortcut.
 const MIN_SHORTCUT_INTERVAL: Duration = Duration::from_millis(400);
-
-/// Why packets stay on the slow path.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Obstacle {
-    #[error("{0}")]
-    Rule(PacketRule),
-    #[error("connection tracking counts their bytes (net.netfilter.nf_conntrack_acct)")]
-    Accounting,
-    #[error("the connection helper {0:?} reads their packets")]
-    Helper(String),
-    #[error("the bridge {0} has a queueing discipline or a filter")]
-    BridgeQueue(String),
-    #[error("the bridge {0} has receive packet steering (RPS)")]
-    BridgeSteering(String),
-    #[error("the host has IPsec policies")]
-    Ipsec,
-    #[error("another eBPF program is attached to {0} by tcx")]
-    Program(String),
-    #[error("ebtables-legacy is loaded; if no rule of it concerns pods, set \"fast_path\" to true")]
-    Ebtables,
-    #[error("an XDP program is attached to {0}")]
-    Xdp(String),
-    #[error("IPVS counts their packets")]
-    Ipvs,
-    #[error("a rule with domainNames needs their DNS answers")]
-    DomainNames,
-    #[error("the guard overlay_ports reads each datagram to port {0}")]
-    Guard(u16),
-    #[error("the timeout policy {0:?} of nftables may apply to their conntrack entries")]
-    TimeoutPolicy(String),
-    #[error("\"flow_history\" records each connection")]
-    FlowHistory,
-    #[error("another program collects the events of connection tracking")]
-    EventListener,
-    #[error("an interface has a traffic shaper")]
-    Shaper,
-    #[error("IPVS has virtual servers")]
-    VirtualServers,
-    #[error("the bridge {0} is down or filters VLANs")]
-    Bridge(String),
-    #[error("the bridge port {0} is isolated")]
-    IsolatedPort(String),
-    #[error("no pod has the source check")]
-    NoSourceCheck,
-    #[error("the rules of the networks are not written yet")]
-    NoNetworkRules,
-    #[error("another program has a route to {0}")]
-    Route(IpNetwork),
-    #[error("the routing rule {0} may match packets between containers")]
-    RoutingRule(u32),
-    #[error("a connection from {0} to {1} is translated")]
-    Translated(IpAddr, IpAddr),
-    #[error("{0}")]
-    Unreadable(String),
-}
-
-impl From<netlink::Error> for Obstacle {
-    fn from(error: netlink::Error) -> Self {
-        Self::Unreadable(error.to_string())
-    }
-}
 
 /// Finds obstacles, using a copy of this node's rules and bridge state.
 pub struct ObstacleFinder {
@@ -239,7 +178,14 @@ impl ObstacleFinder {
     /// Whether frames between two pods bypass the IP hooks, and with them conntrack. `address`
     /// selects the family.
     pub fn is_bridge_untracked(&self, address: IpAddr) -> bool {
-        is_untracked(&self.bridge.name, address)
+        let is_off = match sysctl::get(bridge_netfilter(address)) {
+            Ok(value) => value == "0",
+            // br_netfilter is not loaded, so the bridge's own option has no effect either.
+            Err(error) => return error.is_not_found(),
+        };
+        let option = IpFamily::of(address).choose("nf_call_iptables", "nf_call_ip6tables");
+        let path = format!("/sys/class/net/{}/bridge/{option}", self.bridge.name);
+        is_off && fs::read_to_string(path).is_ok_and(|value| value.trim() == "0")
     }
 
     /// Reads iptables-legacy, the bridge, IPsec and the queueing disciplines. An error is an
@@ -275,14 +221,9 @@ impl ObstacleFinder {
         if self.qdiscs.are_in_use(&mut self.route, *index)? {
             return Err(Obstacle::BridgeQueue(name.clone()));
         }
-        let has_steering = queues::has_steering(name).map_err(|error| {
-            Obstacle::Unreadable(format!("cannot read the receive queue of {name}: {error}"))
-        })?;
-        if has_steering {
-            return Err(Obstacle::BridgeSteering(name.clone()));
-        }
+        queues::check_steering(name)?;
         for hook in [TcxHook::Ingress, TcxHook::Egress] {
-            if count_programs(&self.bridge, hook)? > 0 {
+            if count_programs(*index, name, hook)? > 0 {
                 return Err(Obstacle::Program(name.clone()));
             }
         }
@@ -296,15 +237,15 @@ impl ObstacleFinder {
 
     /// Examines the shortcut past the VXLAN devices. Returns `None` if it is too early to do so
     /// again.
-    pub fn examine_shortcut(&mut self) -> Option<Result<ShortcutConfig, ShortcutObstacle>> {
+    pub fn examine_shortcut(&mut self) -> Option<Result<ShortcutConfig, Obstacle>> {
         let start = self.shortcut_throttle.start()?;
         if self.has_encryption {
             self.shortcut_throttle.finish(start);
-            return Some(Err(ShortcutObstacle::Encryption));
+            return Some(Err(Obstacle::Encryption));
         }
         if let Some(obstacle) = self.node_obstacle() {
             // Nothing was read, so no pause follows.
-            return Some(Err(ShortcutObstacle::OfNode(obstacle.to_string())));
+            return Some(Err(obstacle.clone()));
         }
         let shortcut = shortcut::examine(
             &mut self.route,
@@ -339,7 +280,7 @@ impl ObstacleFinder {
             // Any tcx program after ours would miss the packets; the count includes our own. On a
             // pod's link (a bridge port), our program is a filter, and runs after all tcx programs
             // anyway.
-            if !from.is_port && count_programs(from, TcxHook::Ingress)? > 1 {
+            if !from.is_port && count_programs(from.index, &from.name, TcxHook::Ingress)? > 1 {
                 return Err(Obstacle::Program(from.name.clone()));
             }
             if from.is_port && self.avoids_opaque_filters {
@@ -405,27 +346,16 @@ impl ObstacleFinder {
 
     /// Fails if the connection uses a port on which one of our own rules must inspect every packet.
     fn check_ports(&self, connection: &Connection) -> Result<(), Obstacle> {
-        let Connection {
-            protocol,
-            original,
-            reply,
-        } = *connection;
-        if self.dns_clients.are_queries(&original) {
+        if self.dns_clients.are_queries(&connection.original) {
             return Err(Obstacle::DomainNames);
         }
-        if protocol == UDP {
-            for port in [
-                original.source_port,
-                original.destination_port,
-                reply.source_port,
-                reply.destination_port,
-            ] {
-                if self.guarded_ports.contains(&port) {
-                    return Err(Obstacle::Guard(port));
-                }
-            }
+        let directions = [connection.original, connection.reply];
+        let ports = directions.map(|packets| [packets.source_port, packets.destination_port]);
+        let mut ports = ports.into_iter().flatten();
+        match ports.find(|port| self.guarded_ports.contains(port)) {
+            Some(port) if connection.protocol == UDP => Err(Obstacle::Guard(port)),
+            _ => Ok(()),
         }
-        Ok(())
     }
 
     /// Fails if one of the host's rules must see each packet, in either direction and at any stage
@@ -515,25 +445,4 @@ impl ObstacleFinder {
             is_port: end.is_pod,
         })
     }
-}
-
-/// Whether br_netfilter ignores this bridge's frames, so that they bypass conntrack. `address`
-/// selects IPv4 or IPv6.
-fn is_untracked(bridge: &str, address: IpAddr) -> bool {
-    let is_off = match sysctl::get(bridge_netfilter(address)) {
-        Ok(value) => value == "0",
-        // br_netfilter is not loaded, so the bridge's own option has no effect either.
-        Err(error) => return error.is_not_found(),
-    };
-    let option = IpFamily::of(address).choose("nf_call_iptables", "nf_call_ip6tables");
-    let path = format!("/sys/class/net/{bridge}/bridge/{option}");
-    is_off && fs::read_to_string(path).is_ok_and(|value| value.trim() == "0")
-}
-
-/// The number of tcx programs on one of a link's hooks. A failed query counts as an obstacle.
-fn count_programs(link: &Interface, hook: TcxHook) -> Result<usize, Obstacle> {
-    tcx_programs(link.index, hook).map_err(|error| {
-        let name = &link.name;
-        Obstacle::Unreadable(format!("cannot list the eBPF programs of {name}: {error}"))
-    })
 }

@@ -3,7 +3,7 @@
 use aya::maps::{Map, MapData, ProgramArray, RingBuf};
 use aya::programs::tc::{
     NlOptions, SchedClassifier, SchedClassifierLink, SchedClassifierLinkId, TcAttach, TcAttachType,
-    TcError, TcHandle, qdisc_add_clsact,
+    TcError, TcHandle,
 };
 use aya::programs::{LinkOrder, ProgramError};
 use aya::{Ebpf, EbpfLoader, include_bytes_aligned};
@@ -17,6 +17,7 @@ use tracing::debug;
 use super::maps::{FlowTable, NO_FLAGS};
 use super::member_maps::MemberMaps;
 use super::shared::SharedFlowTable;
+use super::shortcut_maps::{PeerCache, ShortcutMap};
 use crate::system::ebpf::{self, classifier};
 
 /// The object file, which `make fast-path` compiles from `bpf/fast_path.c`.
@@ -35,40 +36,16 @@ const CALLED: &str = "programs";
 /// The programs, ordered by their index in the [`CALLED`] map. `bpf/fast_path.c` relies on this
 /// order.
 const PROGRAMS: [ProgramPair; 6] = [
-    FROM_POD,
-    TO_POD,
-    FROM_PEER,
-    TO_PEER,
-    FROM_WIREGUARD,
-    TO_WIREGUARD,
+    ProgramPair::new("heddle_from_pod", "replay_outbound"),
+    ProgramPair::new("heddle_to_pod", "learn_inbound"),
+    ProgramPair::new("heddle_from_peer", "replay_inbound"),
+    ProgramPair::new("heddle_to_peer", "learn_outbound"),
+    ProgramPair::new("heddle_from_wg", "replay_decrypted"),
+    ProgramPair::new("heddle_to_wg", "learn_encrypted"),
 ];
 /// How many of the [`PROGRAMS`] are loaded without encryption. Verifying the rest would slow down
 /// every start.
 const PROGRAMS_WITHOUT_ENCRYPTION: usize = 4;
-const FROM_POD: ProgramPair = ProgramPair {
-    caller: "heddle_from_pod",
-    called: "replay_outbound",
-};
-const TO_POD: ProgramPair = ProgramPair {
-    caller: "heddle_to_pod",
-    called: "learn_inbound",
-};
-const FROM_PEER: ProgramPair = ProgramPair {
-    caller: "heddle_from_peer",
-    called: "replay_inbound",
-};
-const TO_PEER: ProgramPair = ProgramPair {
-    caller: "heddle_to_peer",
-    called: "learn_outbound",
-};
-const FROM_WIREGUARD: ProgramPair = ProgramPair {
-    caller: "heddle_from_wg",
-    called: "replay_decrypted",
-};
-const TO_WIREGUARD: ProgramPair = ProgramPair {
-    caller: "heddle_to_wg",
-    called: "learn_encrypted",
-};
 /// Our filters have the lowest priority, so that other filters run first.
 const PRIORITY: u16 = u16::MAX;
 /// The filters have no name, because aya needs CAP_PERFMON to detect whether the kernel supports
@@ -86,6 +63,12 @@ struct ProgramPair {
     caller: &'static str,
     /// The program that does the work. With tcx, it is attached directly, without the stub.
     called: &'static str,
+}
+
+impl ProgramPair {
+    const fn new(caller: &'static str, called: &'static str) -> Self {
+        Self { caller, called }
+    }
 }
 
 /// The links to which programs are attached.
@@ -126,8 +109,8 @@ pub struct AttachedPrograms {
 /// What the daemon shares with the programs, besides the flow table.
 pub struct Maps {
     pub reports: RingBuf<MapData>,
-    pub shortcut: Map,
-    pub peers: Map,
+    pub shortcut: ShortcutMap,
+    pub peers: PeerCache,
     pub members: MemberMaps,
 }
 
@@ -172,8 +155,8 @@ impl Programs {
         let reports = take_map(REPORTS)?;
         let maps = Maps {
             reports: RingBuf::try_from(reports).map_err(problem)?,
-            shortcut: take_map(SHORTCUT_CONFIG)?,
-            peers: take_map(PEERS)?,
+            shortcut: ShortcutMap(take_map(SHORTCUT_CONFIG)?.try_into().map_err(problem)?),
+            peers: PeerCache(take_map(PEERS)?.try_into().map_err(problem)?),
             members: MemberMaps::new(|name| loaded.take_map(name)).map_err(problem)?,
         };
         let encrypted_cidrs = match config.encryption {
@@ -189,8 +172,7 @@ impl Programs {
         Ok((programs, maps))
     }
 
-    /// Attaches the programs for this kind of link. Filters require the queueing discipline that
-    /// [`prepare`] adds.
+    /// Attaches the programs for this kind of link. Filters require the queueing discipline `clsact`.
     ///
     /// # Errors
     /// If the link does not exist, or does not support the hook.
@@ -200,10 +182,10 @@ impl Programs {
         kind: LinkKind,
         hook: Hook,
     ) -> Result<AttachedPrograms, Problem> {
-        let (ingress, egress) = match kind {
-            LinkKind::Pod => (FROM_POD, TO_POD),
-            LinkKind::Vxlan | LinkKind::Uplink => (FROM_PEER, TO_PEER),
-            LinkKind::Wireguard => (FROM_WIREGUARD, TO_WIREGUARD),
+        let (ingress, egress) = match (kind, PROGRAMS) {
+            (LinkKind::Pod, [from, to, ..]) => (from, to),
+            (LinkKind::Vxlan | LinkKind::Uplink, [_, _, from, to, ..]) => (from, to),
+            (LinkKind::Wireguard, [.., from, to]) => (from, to),
         };
         Ok(AttachedPrograms {
             _ingress: self.attach_one(ingress, link, TcAttachType::Ingress, hook)?,
@@ -278,18 +260,6 @@ fn add_filter(
 
 fn already_exists(error: &TcError) -> bool {
     matches!(error, TcError::NetlinkError(error) if error.raw_os_error() == Some(Errno::EEXIST as i32))
-}
-
-/// Enables filters in both directions on a link. Adding a filter within the next RCU grace period
-/// blocks until that period ends.
-///
-/// # Errors
-/// If the link does not exist, or the kernel does not support it.
-pub fn prepare(link: u32) -> Result<(), Problem> {
-    match qdisc_add_clsact(link) {
-        Err(error) if already_exists(&error) => Ok(()),
-        outcome => outcome.map_err(problem),
-    }
 }
 
 fn missing_map(name: &str) -> Problem {

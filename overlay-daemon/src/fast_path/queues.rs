@@ -1,12 +1,13 @@
 //! Finds queues on the host's links that delay packets or move them to another CPU.
 
 use std::collections::HashSet;
-use std::path::Path;
 use std::{fs, io};
 
 use netlink::Handle;
-use netlink::tc::{Direction, Filter};
-use node_api::names::{FAST_PATH_FILTER, GATE_FILTER};
+use netlink::tc::Direction;
+
+use super::obstacle::Obstacle;
+use crate::system::pod_links::is_own_filter;
 
 /// A receive queue's sysfs files for RPS and RFS. Any nonzero digit means that the feature is on.
 const STEERING_FILES: [&str; 2] = ["rps_cpus", "rps_flow_cnt"];
@@ -49,26 +50,21 @@ impl Qdiscs {
     }
 }
 
-pub fn is_own_filter(filter: &Filter) -> bool {
-    [FAST_PATH_FILTER, GATE_FILTER].contains(&filter.handle())
-}
-
-/// Whether a link steers incoming packets to other CPUs. Meant for bridges and VXLAN devices, which
+/// Fails if a link steers incoming packets to other CPUs. Meant for bridges and VXLAN devices, which
 /// have a single receive queue. Netlink does not expose this.
-pub fn has_steering(link: &str) -> io::Result<bool> {
-    let queue = Path::new("/sys/class/net").join(link).join("queues/rx-0");
+pub fn check_steering(link: &str) -> Result<(), Obstacle> {
     for name in STEERING_FILES {
-        let value = match fs::read_to_string(queue.join(name)) {
-            // The kernel has no RPS, or the link does not exist yet.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
-            read => read?,
-        };
-        let is_enabled = value
-            .chars()
-            .any(|digit| digit.is_ascii_hexdigit() && digit != '0');
-        if is_enabled {
-            return Ok(true);
+        match fs::read_to_string(format!("/sys/class/net/{link}/queues/rx-0/{name}")) {
+            Ok(value) if value.contains(|digit| !matches!(digit, '0' | ',' | '\n')) => {
+                return Err(Obstacle::Steering(link.to_owned()));
+            }
+            // The file is missing if the kernel has no RPS, or the link does not exist yet.
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                let cause = format!("cannot read the receive queue of {link}: {error}");
+                return Err(Obstacle::Unreadable(cause));
+            }
+            _ => {}
         }
     }
-    Ok(false)
+    Ok(())
 }

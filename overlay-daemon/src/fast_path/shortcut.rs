@@ -6,15 +6,16 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use foreign_rules::{Interface, PacketFlow, PacketRule, Role, Ruleset, UDP};
+use foreign_rules::{Interface, PacketFlow, Role, Ruleset, UDP};
 use netlink::conntrack::Tuple;
 use netlink::{Handle, Link, ethtool, sysctl};
 use node_api::names::DEVICES;
 
 use super::links::find_uplink;
+use super::obstacle::{Obstacle, count_programs};
 use super::queues::{self, Qdiscs};
 use super::shortcut_maps::ShortcutConfig;
-use crate::system::tcx::{TcxHook, tcx_programs};
+use crate::system::tcx::TcxHook;
 
 /// The kinds of virtual links that carry a frame without looking at its IP headers. A network card
 /// has no kind.
@@ -25,55 +26,13 @@ const PORT_RANGE: &str = "net/ipv4/ip_local_port_range";
 /// Without it, the device has to compute them.
 const CHECKSUM_OFFLOAD: &str = "tx-checksum-ip-generic";
 
-/// Why packets have to pass the VXLAN devices.
-#[derive(Debug, thiserror::Error)]
-pub enum ShortcutObstacle {
-    /// The shortcut would decapsulate packets before they reach the barrier against unencrypted
-    /// traffic.
-    #[error("encryption is on")]
-    Encryption,
-    #[error("no interface has the address of {}", DEVICES[0])]
-    NoUplink,
-    #[error("the uplink {name} is of the kind {kind}")]
-    UnknownUplink { name: String, kind: String },
-    #[error(
-        "the program on {0} is missing or not the only one; it needs Linux 6.6, and a link without filters"
-    )]
-    Programs(String),
-    #[error("the host has a multipath route")]
-    Multipath,
-    #[error("an XDP program is attached to {0}")]
-    Xdp(String),
-    #[error("{0} has a queueing discipline")]
-    Qdisc(String),
-    #[error("{0} has receive packet steering (RPS)")]
-    Steering(String),
-    #[error("{0} merges arriving segments (GRO)")]
-    Gro(String),
-    #[error("{0} has no checksum offloading")]
-    Checksums(String),
-    #[error("{0}")]
-    Rule(PacketRule),
-    /// Describes an obstacle that keeps all of the node's connections on the slow path.
-    #[error("{0}")]
-    OfNode(String),
-    #[error("{0}")]
-    Unreadable(String),
-}
-
-impl From<netlink::Error> for ShortcutObstacle {
-    fn from(error: netlink::Error) -> Self {
-        Self::Unreadable(error.to_string())
-    }
-}
-
 /// The configuration for all VXLAN devices, or the first obstacle on any of them.
 pub fn examine(
     route: &mut Handle,
     rules: &mut Ruleset,
     qdiscs: &Qdiscs,
     vxlan_port: u16,
-) -> Result<ShortcutConfig, ShortcutObstacle> {
+) -> Result<ShortcutConfig, Obstacle> {
     // The configuration has the interface index of each device, and 0 for one that does not exist.
     let mut config = ShortcutConfig::default();
     for (index, name) in config.devices.iter_mut().zip(DEVICES) {
@@ -89,7 +48,7 @@ pub fn examine(
     }
     check_uplink(route)?;
     if route.has_multipath()? {
-        return Err(ShortcutObstacle::Multipath);
+        return Err(Obstacle::Multipath);
     }
     let (first_port, last_port) = source_ports()?;
     Ok(ShortcutConfig {
@@ -100,69 +59,51 @@ pub fn examine(
 }
 
 /// Fails unless the uplink is an Ethernet link of a known kind, and ours is its only program.
-fn check_uplink(route: &mut Handle) -> Result<(), ShortcutObstacle> {
-    let index = find_uplink(route)?.ok_or(ShortcutObstacle::NoUplink)?;
-    let uplink = route
-        .link_by_index(index)?
-        .ok_or(ShortcutObstacle::NoUplink)?;
+fn check_uplink(route: &mut Handle) -> Result<(), Obstacle> {
+    let index = find_uplink(route)?.ok_or(Obstacle::NoUplink)?;
+    let uplink = route.link_by_index(index)?.ok_or(Obstacle::NoUplink)?;
     if let Some(kind) = uplink.kind
         && (uplink.mac.is_none() || !KNOWN_UPLINKS.contains(&kind.as_str()))
     {
         let name = uplink.name;
-        return Err(ShortcutObstacle::UnknownUplink { name, kind });
+        return Err(Obstacle::UnknownUplink { name, kind });
     }
     check_only_program(index, &uplink.name, TcxHook::Ingress)
 }
 
 /// Fails unless the link's hook has exactly one tcx program, which we assume is ours.
-fn check_only_program(index: u32, name: &str, hook: TcxHook) -> Result<(), ShortcutObstacle> {
-    let count = tcx_programs(index, hook).map_err(|error| {
-        ShortcutObstacle::Unreadable(format!("cannot list the eBPF programs of {name}: {error}"))
-    })?;
-    if count != 1 {
-        return Err(ShortcutObstacle::Programs(name.to_owned()));
+fn check_only_program(index: u32, name: &str, hook: TcxHook) -> Result<(), Obstacle> {
+    if count_programs(index, name, hook)? != 1 {
+        return Err(Obstacle::Programs(name.to_owned()));
     }
     Ok(())
 }
 
 /// Fails if a VXLAN device does more with a packet than the programs would replay.
-fn check_device(device: &Link, qdiscs: &Qdiscs) -> Result<(), ShortcutObstacle> {
+fn check_device(device: &Link, qdiscs: &Qdiscs) -> Result<(), Obstacle> {
     let name = device.name.clone();
     check_only_program(device.index, &name, TcxHook::Egress)?;
     if qdiscs.are_on(device.index) {
-        return Err(ShortcutObstacle::Qdisc(name));
+        return Err(Obstacle::Qdisc(name));
     }
-    let has_steering = queues::has_steering(&name).map_err(|error| {
-        ShortcutObstacle::Unreadable(format!("cannot read the receive queue of {name}: {error}"))
-    })?;
-    if has_steering {
-        return Err(ShortcutObstacle::Steering(name));
-    }
+    queues::check_steering(&name)?;
     if device.has_xdp {
-        return Err(ShortcutObstacle::Xdp(name));
+        return Err(Obstacle::Xdp(name));
     }
     let features = ethtool::active_features(device.index)?;
     let is_active = |wanted: &str| features.iter().any(|feature| feature == wanted);
     if is_active(ethtool::GRO) {
-        return Err(ShortcutObstacle::Gro(name));
+        return Err(Obstacle::Gro(name));
     }
     if !is_active(CHECKSUM_OFFLOAD) {
-        return Err(ShortcutObstacle::Checksums(name));
+        return Err(Obstacle::Checksums(name));
     }
     Ok(())
 }
 
 /// Fails if a rule must see each outer packet, for any peer and any source port.
-fn check_rules(
-    rules: &mut Ruleset,
-    device: &Link,
-    vxlan_port: u16,
-) -> Result<(), ShortcutObstacle> {
-    let device = &Interface {
-        index: device.index,
-        name: device.name.clone(),
-        is_port: false,
-    };
+fn check_rules(rules: &mut Ruleset, device: &Link, vxlan_port: u16) -> Result<(), Obstacle> {
+    let device = &Interface::from(device);
     // With `Role::Tunnel`, only the address family and the destination port matter.
     for any in [
         IpAddr::from(Ipv4Addr::UNSPECIFIED),
@@ -186,20 +127,18 @@ fn check_rules(
             bridge: device,
         };
         if let Some(rule) = rules.packet_rule(&flow)? {
-            return Err(ShortcutObstacle::Rule(rule));
+            return Err(Obstacle::Rule(rule));
         }
     }
     Ok(())
 }
 
 /// The first and the last source port of VXLAN packets.
-fn source_ports() -> Result<(u16, u16), ShortcutObstacle> {
+fn source_ports() -> Result<(u16, u16), Obstacle> {
     let range = sysctl::get(PORT_RANGE)?;
     let ports: Vec<_> = range.split_whitespace().map(str::parse).collect();
     match ports[..] {
         [Ok(first), Ok(last)] => Ok((first, last)),
-        _ => Err(ShortcutObstacle::Unreadable(format!(
-            "{PORT_RANGE} is {range:?}"
-        ))),
+        _ => Err(Obstacle::Unreadable(format!("{PORT_RANGE} is {range:?}"))),
     }
 }

@@ -3,12 +3,11 @@
 
 use std::time::Duration;
 
-use aya::maps::{Array, HashMap, Map, MapData, MapError};
+use aya::maps::{Array, HashMap, MapData, MapError};
 use node_api::names::DEVICES;
-use tracing::debug;
 
-use super::layout::{PEER_SIZE, permit};
-use super::maps::NO_FLAGS;
+use super::layout::{PEER_SIZE, PERMIT_SIZE};
+use super::maps::{NO_FLAGS, pack};
 use crate::system::clocks::monotonic_time;
 
 /// How long a configuration is valid. On a busy node, the programs ask for a new one every second.
@@ -25,13 +24,9 @@ pub struct ShortcutConfig {
 }
 
 /// The programs' `permit` variable, stored as the only element of an array map.
-pub struct ShortcutMap(Array<MapData, [u8; permit::SIZE]>);
+pub struct ShortcutMap(pub Array<MapData, [u8; PERMIT_SIZE]>);
 
 impl ShortcutMap {
-    pub fn new(map: Map) -> Result<Self, MapError> {
-        map.try_into().map(Self)
-    }
-
     /// Replaces the programs' `struct permit` with one that is valid for [`VALIDITY`].
     pub fn write(&mut self, config: &ShortcutConfig) -> Result<(), MapError> {
         // A time of zero disables the shortcut, and saves the programs from parsing VXLAN packets.
@@ -41,42 +36,30 @@ impl ShortcutMap {
             // The programs compare this time with the same monotonic clock.
             (monotonic_time() + VALIDITY).as_nanos() as u64
         };
-        let devices = config.devices.map(u32::to_ne_bytes);
-        // `struct permit` holds the `until` time, the devices, the first source port, and the
-        // number of source ports minus one.
-        let ports_without_last = config.last_port.saturating_sub(config.first_port);
-        let ports = [
-            config.first_port.to_ne_bytes(),
-            ports_without_last.to_ne_bytes(),
-        ];
-        let mut bytes = [0; permit::SIZE];
-        bytes[..permit::DEVICES].copy_from_slice(&until.to_ne_bytes());
-        bytes[permit::DEVICES..permit::PORTS].copy_from_slice(devices.as_flattened());
-        bytes[permit::PORTS..][..size_of_val(&ports)].copy_from_slice(ports.as_flattened());
+        let bytes = pack(&[
+            &until.to_ne_bytes(),
+            config.devices.map(u32::to_ne_bytes).as_flattened(),
+            &config.first_port.to_ne_bytes(),
+            &config
+                .last_port
+                .saturating_sub(config.first_port)
+                .to_ne_bytes(),
+        ]);
         self.0.set(0, &bytes, NO_FLAGS)
     }
 }
 
 /// The `peers` map: the cached VXLAN headers, keyed by the MAC address of the peer's device.
-pub struct PeerCache(HashMap<MapData, u64, [u8; PEER_SIZE]>);
+pub struct PeerCache(pub HashMap<MapData, u64, [u8; PEER_SIZE]>);
 
 impl PeerCache {
-    pub fn new(map: Map) -> Result<Self, MapError> {
-        map.try_into().map(Self)
-    }
-
     /// Makes the next packets to and from each peer go through the device and its guards. Even if
     /// this fails, an entry expires within a second.
     pub fn clear(&mut self) {
-        let keys: Vec<_> = self.0.keys().collect();
-        for key in keys {
-            match key {
-                Ok(mac) => {
-                    // The removal fails only if there is no entry.
-                    let _ = self.0.remove(&mac);
-                }
-                Err(error) => debug!(%error, "cannot list the recorded peers"),
-            }
+        let macs: Vec<u64> = self.0.keys().flatten().collect();
+        for mac in macs {
+            // The removal fails only if there is no entry.
+            let _ = self.0.remove(&mac);
         }
     }
 }

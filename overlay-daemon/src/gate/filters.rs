@@ -1,6 +1,6 @@
 //! Attaches the gate's filters to both directions of the bridge and of the pods' ports.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::os::fd::AsFd;
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use node_api::names::GATE_FILTER;
 use tokio::time::Instant;
 
 use super::program::Programs;
+use crate::system::pod_links::{ChangedLinks, is_own_filter, leads_to_pod};
 
 /// After other programs' filters, which then see no tag, and before the fast path's, which must not
 /// learn the path of a dropped packet.
@@ -24,8 +25,7 @@ pub struct Filters {
     route: Handle,
     /// The bridge and the pods' ports, by index.
     links: BTreeMap<u32, KnownLink>,
-    /// The links that have to be read again; `None` for all.
-    changed: Option<BTreeSet<u32>>,
+    changed: ChangedLinks,
 }
 
 struct KnownLink {
@@ -45,26 +45,20 @@ impl Filters {
             bridge_name,
             route: Handle::new()?,
             links: BTreeMap::new(),
-            changed: None,
+            changed: ChangedLinks::All,
         })
     }
 
     pub fn note(&mut self, event: Event) {
-        match (event, &mut self.changed) {
-            (Event::Link(index), Some(changed)) => {
-                changed.insert(index);
-            }
-            (Event::Overrun, _) => self.changed = None,
-            _ => {}
-        }
+        self.changed.note(event);
     }
 
     /// Attaches the filters that are due. A new port has to stay without any for `delay`.
     pub fn update(&mut self, programs: &Programs, delay: Duration) -> netlink::Result<()> {
         // After an error, all links are read again.
-        let changed = self.changed.take();
-        if changed.as_ref().is_none_or(|changed| !changed.is_empty()) {
-            self.read_links(changed)?;
+        let changed = std::mem::take(&mut self.changed);
+        if !changed.is_empty() {
+            self.read_links(&changed)?;
         }
         let now = Instant::now();
         let mut due = self
@@ -88,7 +82,7 @@ impl Filters {
                 }
             }
         }
-        self.changed = Some(BTreeSet::new());
+        self.changed = ChangedLinks::NONE;
         Ok(())
     }
 
@@ -118,33 +112,20 @@ impl Filters {
     /// Removes all filters, and forgets the links.
     pub fn remove(&mut self) -> netlink::Result<()> {
         self.links.clear();
-        self.changed = None;
+        self.changed = ChangedLinks::All;
         remove(&mut self.route, &self.bridge_name).map(drop)
     }
 
     /// Reads the changed links, and makes those that need the filters due.
-    fn read_links(&mut self, changed: Option<BTreeSet<u32>>) -> netlink::Result<()> {
+    fn read_links(&mut self, changed: &ChangedLinks) -> netlink::Result<()> {
         let bridge = self
             .route
             .link(&self.bridge_name)?
             .map(|bridge| bridge.index);
-        let links = match &changed {
-            None => self.route.links()?,
-            Some(indexes) => {
-                let links = indexes.iter().map(|index| self.route.link_by_index(*index));
-                links
-                    .filter_map(Result::transpose)
-                    .collect::<Result<_, _>>()?
-            }
-        };
-        let is_changed = |index: &u32| {
-            changed
-                .as_ref()
-                .is_none_or(|changed| changed.contains(index))
-        };
+        let links = changed.read(&mut self.route)?;
         let mut former: BTreeMap<_, _> = self
             .links
-            .extract_if(.., |index, _| is_changed(index))
+            .extract_if(.., |index, _| changed.contains(*index))
             .collect();
         let now = Instant::now();
         for link in links {
@@ -209,7 +190,12 @@ impl KnownLink {
             wanted.pop();
         }
         let mut own = filters_of(route, index)?;
-        own.retain(is_own);
+        if !own.iter().all(is_own_filter) {
+            self.obstacle.get_or_insert(
+                "has another program's filter, whose verdict skips ours unless it is \"continue\"",
+            );
+        }
+        own.retain(is_gate);
         if own.len() == wanted.len() && self.has_programs {
             return Ok(Vec::new());
         }
@@ -242,13 +228,10 @@ impl KnownLink {
 
 /// Whether this is the bridge, or a port that leads to a pod.
 fn needs_filters(link: &Link, bridge: u32) -> bool {
-    link.index == bridge
-        || (link.master == Some(bridge)
-            && link.kind.as_deref() == Some("veth")
-            && link.peer_netns_id.is_some())
+    link.index == bridge || leads_to_pod(link, bridge)
 }
 
-fn is_own(filter: &Filter) -> bool {
+fn is_gate(filter: &Filter) -> bool {
     filter.handle() == GATE_FILTER
 }
 
@@ -261,7 +244,7 @@ fn filters_of(route: &mut Handle, link: u32) -> netlink::Result<Vec<Filter>> {
 fn deletions(filters: &[Filter]) -> Vec<Request> {
     filters
         .iter()
-        .filter(|filter| is_own(filter))
+        .filter(|filter| is_gate(filter))
         .map(Filter::delete)
         .collect()
 }
@@ -271,7 +254,7 @@ pub fn exist(route: &mut Handle, bridge: &str) -> netlink::Result<bool> {
     let Some(bridge) = route.link(bridge)? else {
         return Ok(false);
     };
-    Ok(filters_of(route, bridge.index)?.iter().any(is_own))
+    Ok(filters_of(route, bridge.index)?.iter().any(is_gate))
 }
 
 /// Removes the filters, and returns whether there were any.
@@ -286,12 +269,12 @@ pub fn remove(route: &mut Handle, bridge: &str) -> netlink::Result<bool> {
         .filter(|link| needs_filters(link, bridge))
     {
         let filters = filters_of(route, link.index)?;
-        if !filters.iter().any(is_own) {
+        if !filters.iter().any(is_gate) {
             continue;
         }
         has_removed = true;
         // Release 0.7.0 has no fast path beside any queueing discipline on the bridge.
-        if link.index == bridge && filters.iter().all(is_own) {
+        if link.index == bridge && filters.iter().all(is_gate) {
             route.delete_clsact_qdisc(bridge)?;
         } else {
             route.execute_ignoring(deletions(&filters), netlink::Error::is_not_found)?;

@@ -9,7 +9,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_util::ticks;
-use base::Backoff;
 use netlink::nft::{Table, Transaction};
 use netlink::{Event, nft};
 use node_api::config::{Config, MembershipKind};
@@ -27,10 +26,10 @@ use super::table;
 use crate::cni::PluginRules;
 use crate::core::{Exit, ExitGuard, State, publish};
 use crate::egress::{EGRESS_TABLE, EgressReport};
-use crate::fast_path::PluginChain;
 use crate::networks::{NetworkRules, SEGMENT_TABLE};
 use crate::nft::{KernelTable, ManagedTable, Monitor, lacks_feature};
 use crate::overlay::OverlayReport;
+use crate::system::pod_links::PluginChain;
 use crate::system::poll::is_readable;
 use crate::system::readiness::Readiness;
 
@@ -44,9 +43,10 @@ const RESTRICTING: [Table; 7] = [
     EGRESS_TABLE,
     source_check::TABLE,
 ];
-/// The pauses between the attempts to open the gate.
+/// The pauses between the attempts to open the gate, and their length relative to the wait so far.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(2);
-const MAX_RETRY_DELAY: Duration = Duration::from_millis(50);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
+const RETRY_DIVISOR: u32 = 8;
 /// The pause after an error.
 const ERROR_DELAY: Duration = Duration::from_secs(1);
 /// The pause after a link's event. Adding a filter within an RCU grace period of its queueing
@@ -126,14 +126,18 @@ impl Keeper {
     pub async fn run(mut self) -> Infallible {
         let readiness = Readiness::of(&self.events)
             .inspect_err(|error| warn!(%error, "cannot follow the links"));
-        let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
+        let mut waiting_since = None;
         loop {
             let deadline = match self.update() {
                 Ok(true) => {
-                    backoff.reset();
+                    waiting_since = None;
                     self.filters.deadline()
                 }
-                Ok(false) => Some(Instant::now() + backoff.advance()),
+                Ok(false) => {
+                    let pause =
+                        waiting_since.get_or_insert_with(Instant::now).elapsed() / RETRY_DIVISOR;
+                    Some(Instant::now() + pause.clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY))
+                }
                 Err(error) => {
                     warn!(%error, "cannot update the guard missing_rules");
                     Some(Instant::now() + ERROR_DELAY)
@@ -228,12 +232,8 @@ impl Keeper {
             self.late_table
                 .verify_or_replace(|transaction| table::fill_late(transaction, &self.bridge))?;
         }
-        if !self.table.is_intact() {
-            if !self.open()? {
-                return Ok(false);
-            }
-            // Whoever removed the table may have removed the filters too, which causes no event.
-            self.filters.note(Event::Overrun);
+        if !self.table.is_intact() && !self.open()? {
+            return Ok(false);
         }
         if let Some(Ok(programs)) = &self.programs {
             let delay = self.state.watch::<PluginChain>().borrow().filter_delay();
@@ -244,9 +244,15 @@ impl Keeper {
 
     /// Writes the table if the restricting tables are complete. Returns whether it has.
     fn open(&mut self) -> netlink::Result<bool> {
-        if !self.are_rules_complete() {
+        // The overlay writes nothing while it does not know the nodes.
+        if !self.are_rules_complete() || !self.nft.has_table(TABLE)? {
             return Ok(false);
         }
+        if self.table.verify(table::fill)? {
+            return Ok(true);
+        }
+        self.filters.drop_waiting_packets()?;
+        // Any other program's transaction between here and ours makes that fail.
         let generation = self.nft.generation()?;
         // The kernel shows a new generation before it has sent the notifications about it. Any
         // transaction waits for those.
@@ -254,10 +260,6 @@ impl Keeper {
         if !self.are_rules_complete() {
             return Ok(false);
         }
-        if self.table.verify(table::fill)? {
-            return Ok(true);
-        }
-        self.filters.drop_waiting_packets()?;
         let written = self.table.replace(|transaction| {
             transaction.require_generation(generation);
             table::fill(transaction);

@@ -40,6 +40,9 @@ pub fn fill(transaction: &mut Transaction) {
     for (name, hook) in [
         ("from-ports", Hook::BRIDGE_PREROUTING),
         ("from-host", Hook::OUTPUT),
+        // br_netfilter can send a translated frame out of the bridge device, which tags it again,
+        // and then continue here.
+        ("translated", Hook::FORWARD),
     ] {
         transaction.add_chain_with_rules(name, Some(hook.shifted(EARLY)), vec![rule.clone()]);
     }

@@ -4,12 +4,12 @@ use std::net::{IpAddr, TcpStream};
 use anyhow::{Context, ensure};
 use lab::inspect::sh;
 use lab::overlay::{Cluster, Member};
-use lab::probe::{Forbidden, TcpEcho, echo_byte, open_echo, ping};
+use lab::probe::{Forbidden, TcpEcho, echo_byte, exchange, open_echo, ping};
 use lab::{Result, Space, wait};
 use serde_json::json;
 
 use super::reload::SAVE;
-use super::{single_node, start};
+use super::{publishing_pod, single_node, start};
 use crate::network_policy::attempt::Outcome;
 use crate::network_policy::testbed::{Testbed, policy};
 use crate::networks::containers::Containers;
@@ -264,5 +264,49 @@ pub fn flush_lifts_no_policy() -> Result {
     member.stop(false)?;
     assert!(!has_guard(&node)?);
     sh(&node, FLUSH)?;
+    forbidden.wait_for_all()
+}
+
+/// With br_netfilter and without a neighbour entry, such a frame enters the bridge twice.
+pub fn neighbour_reaches_a_published_port() -> Result {
+    let mut cluster = single_node("")?;
+    start(&mut cluster)?;
+    let member = &cluster.members[0];
+    let node = member.node.space();
+    let (web, client) = (
+        publishing_pod(member, "web", 8080)?,
+        member.add_pod("client")?,
+    );
+    let _server = TcpEcho::start(web.pod.space(), "[::]:80".parse()?)?;
+    wait_for_guard(node)?;
+    sh(node, "ip neighbour flush dev cbr0")?;
+    for address in ["192.0.1.11:8080", "[fd00:1::11]:8080"] {
+        exchange(client.pod.space(), address.parse()?, b"x")?;
+    }
+    let status = member.status()?;
+    ensure!(status["drops"]["missing_rules"] == 0, "{status:#}");
+    Ok(())
+}
+
+pub fn guard_stays_closed_while_the_nodes_are_unknown() -> Result {
+    let mut cluster = single_node("")?;
+    start(&mut cluster)?;
+    let member = &mut cluster.members[0];
+    let node = member.node.space().clone();
+    let (web, client) = (member.add_pod("web")?, member.add_pod("client")?);
+    wait_for_guard(&node)?;
+    member.stop(false)?;
+    sh(
+        &node,
+        "nft flush ruleset; mv /etc/heddle/nodes.toml /etc/heddle/away",
+    )?;
+    member.start()?;
+    wait::until(wait::TIMEOUT, "the source check", || {
+        sh(&node, "nft list table bridge heddle_cni")
+    })?;
+    let mut forbidden = Forbidden::default();
+    forbidden.add(client.pod.space(), web.pod.space(), &web.addresses)?;
+    forbidden.during(|| expect_closed(member, client.addresses[0], web.addresses[0]))?;
+    sh(&node, "mv /etc/heddle/away /etc/heddle/nodes.toml")?;
     forbidden.wait_for_all()
 }

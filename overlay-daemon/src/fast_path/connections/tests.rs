@@ -68,7 +68,7 @@ struct FakeKernel {
     /// The links and the earlier verdict of each examination.
     examinations: Vec<([Ends; 2], Option<OffloadVerdict>)>,
     /// The result of the next examination of the shortcut.
-    shortcut: Option<Result<ShortcutConfig, ShortcutObstacle>>,
+    shortcut: Option<Result<ShortcutConfig, Obstacle>>,
     shortcut_configs: Vec<ShortcutConfig>,
 }
 
@@ -187,7 +187,7 @@ impl ConnectionKernel for FakeKernel {
         !self.has_bridge_netfilter
     }
 
-    fn examine_shortcut(&mut self) -> Option<Result<ShortcutConfig, ShortcutObstacle>> {
+    fn examine_shortcut(&mut self) -> Option<Result<ShortcutConfig, Obstacle>> {
         self.shortcut.take()
     }
 
@@ -574,11 +574,11 @@ fn outdated_rules_allow_no_offload_and_no_shortcut() {
 #[test]
 fn shortcut_is_enabled_while_the_node_is_busy_or_has_a_fast_connection() {
     let mut node = node();
-    node.kernel.shortcut = Some(Err(ShortcutObstacle::Multipath));
+    node.kernel.shortcut = Some(Err(Obstacle::Multipath));
     node.step();
     assert!(node.kernel.shortcut_configs.is_empty());
     node.report(ProgramReport::NodeIsBusy);
-    let obstacle = Some(ShortcutObstacle::Multipath.to_string());
+    let obstacle = Some(Obstacle::Multipath.to_string());
     assert_eq!(node.kernel.shortcut_configs, [ShortcutConfig::default()]);
     assert_eq!(node.status().shortcut_obstacle, obstacle);
 

@@ -7,7 +7,7 @@ use ipnetwork::IpNetwork;
 use netlink::conntrack::{Connection, Handle, Tuple};
 
 use crate::fast_path::members::SharedMembers;
-use crate::fast_path::obstacles::Obstacle;
+use crate::fast_path::obstacle::Obstacle;
 
 /// The time from a change to its sweep, and between two sweeps that find an obstacle. A sweep takes
 /// at least 12 ms.

@@ -16,11 +16,11 @@ use node_host::source_check;
 use super::AttachedLinks;
 use crate::fast_path::member_maps::{LocalPod, Port};
 use crate::fast_path::members::SharedMembers;
-use crate::fast_path::obstacles::Obstacle;
+use crate::fast_path::obstacle::Obstacle;
 use crate::fast_path::programs::LinkKind;
-use crate::fast_path::queues::is_own_filter;
 use crate::fast_path::throttle::Throttle;
 use crate::system::ebpf::kernel_is_at_least;
+use crate::system::pod_links::is_own_filter;
 use crate::system::tcx::{TcxHook, tcx_programs};
 
 /// The shortest time between two inspections of all pods, for the changes that cause no event.

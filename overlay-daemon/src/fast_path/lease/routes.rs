@@ -7,7 +7,7 @@ use base::overlap;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use netlink::route::MAIN_TABLE;
-use netlink::{Handle, Link, Route, RouteFilter};
+use netlink::{Handle, Link, RejectRoute, Route, RouteFilter};
 use nix::libc::RTPROT_KERNEL;
 use node_api::config::{Config, Encryption};
 use node_api::contains;
@@ -15,7 +15,7 @@ use node_api::names::PROTOCOL;
 use node_host::routing_rules::{self, LOCAL_TABLE};
 
 use crate::fast_path::member_maps::Hop;
-use crate::fast_path::obstacles::Obstacle;
+use crate::fast_path::obstacle::Obstacle;
 use crate::fast_path::padding;
 use crate::fast_path::programs::LinkKind;
 
@@ -47,14 +47,15 @@ pub fn read(
     };
     let (own, others): (Vec<Route>, Vec<Route>) = routes.into_iter().partition(is_own);
 
-    let is_foreign = |protocol| ![PROTOCOL, RTPROT_KERNEL].contains(&protocol);
-    let rejected = handle.reject_routes()?.into_iter();
-    let rejected = rejected
-        .filter(|route| is_foreign(route.protocol))
-        .map(|route| route.dst);
+    let mut rejects = handle.reject_routes()?;
+    rejects.retain(|route| route.protocol != PROTOCOL);
+    // The kernel adds a host route for each address of our devices.
+    let is_address =
+        |route: &Route| route.protocol == Some(RTPROT_KERNEL) && route.dst == route.dst.ip().into();
     let foreign = others
         .iter()
-        .filter(|route| route.protocol.is_none_or(is_foreign));
+        .filter(|route| route.protocol != Some(PROTOCOL) && !is_address(route));
+    let rejected = rejects.iter().map(|route| route.dst);
     for destination in foreign.map(|route| route.dst).chain(rejected) {
         if own.iter().any(|route| contains(route.dst, destination)) {
             return Err(Obstacle::Route(destination));
@@ -64,7 +65,12 @@ pub fn read(
         .iter()
         .map(|(link, _)| &link.name)
         .chain([&bridge.name]);
-    check_rules(handle, &config.cluster_cidrs, &names.collect_vec())?;
+    check_rules(
+        handle,
+        &config.cluster_cidrs,
+        &names.collect_vec(),
+        &rejects,
+    )?;
 
     let nexthops = handle.nexthops(PROTOCOL)?.into_iter();
     let nexthops: HashMap<u32, _> = nexthops.map(|nexthop| (nexthop.id, nexthop)).collect();
@@ -100,6 +106,7 @@ fn check_rules(
     handle: &mut Handle,
     ranges: &[IpNetwork],
     links: &[&String],
+    rejects: &[RejectRoute],
 ) -> Result<(), Obstacle> {
     let concerns_pods = |network| ranges.iter().any(|range| overlap(*range, network));
     let rules = routing_rules::list(handle)?;
@@ -119,6 +126,18 @@ fn check_rules(
     for &range in ranges {
         if let Some(diversion) = routing_rules::diversion(handle, &rules, range)? {
             return Err(Obstacle::RoutingRule(diversion.rule.priority));
+        }
+        let mut earlier = rules
+            .iter()
+            .filter(|rule| overlap(rule.destination, range))
+            .take_while(|rule| rule.table != MAIN_TABLE);
+        let has_reject = |table| {
+            rejects
+                .iter()
+                .any(|route| route.table == table && overlap(route.dst, range))
+        };
+        if let Some(rule) = earlier.find(|rule| has_reject(rule.table)) {
+            return Err(Obstacle::RoutingRule(rule.priority));
         }
         let mut others = rules
             .iter()

@@ -6,7 +6,8 @@ use foreign_rules::{Interface, PodTraffic, ipvs};
 use ipnetwork::IpNetwork;
 use netlink::{Link, sysctl};
 
-use super::{Obstacle, ObstacleFinder, count_programs};
+use super::ObstacleFinder;
+use crate::fast_path::obstacle::{Obstacle, count_programs};
 use crate::system::tcx::TcxHook;
 
 /// Lists the netlink sockets of this network namespace.
@@ -38,9 +39,9 @@ impl ObstacleFinder {
         if self.qdiscs.has_shaper {
             return Err(Obstacle::Shaper);
         }
-        for link in links.map(interface) {
-            if count_programs(&link, TcxHook::Ingress)? > 1 {
-                return Err(Obstacle::Program(link.name));
+        for link in links {
+            if count_programs(link.index, &link.name, TcxHook::Ingress)? > 1 {
+                return Err(Obstacle::Program(link.name.clone()));
             }
         }
         if sysctl::get(ACCOUNTING)? != "0" {
@@ -70,19 +71,11 @@ impl ObstacleFinder {
         let traffic = PodTraffic {
             ranges,
             bridge: &self.bridge,
-            links: &Vec::from_iter(links.map(interface)),
+            links: &Vec::from_iter(links.map(Interface::from)),
         };
         self.rules
             .pair_rule(&traffic)?
             .map_or(Ok(()), |rule| Err(Obstacle::Rule(rule)))
-    }
-}
-
-fn interface(link: &Link) -> Interface {
-    Interface {
-        index: link.index,
-        name: link.name.clone(),
-        is_port: false,
     }
 }
 

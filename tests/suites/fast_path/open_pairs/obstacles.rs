@@ -23,7 +23,7 @@ struct Barrier {
     is_server_local: bool,
 }
 
-const BARRIERS: [Barrier; 6] = [
+const BARRIERS: [Barrier; 8] = [
     Barrier {
         add: r#"nft "table ip admin { chain c { type filter hook forward priority 0; ip daddr $SERVER drop; }; }""#,
         remove: "nft delete table ip admin",
@@ -52,6 +52,18 @@ const BARRIERS: [Barrier; 6] = [
     Barrier {
         add: "ip route add blackhole $SERVER",
         remove: "ip route delete blackhole $SERVER",
+        reason: "has a route to",
+        is_server_local: false,
+    },
+    Barrier {
+        add: "ip route add unreachable 10.0.0.0/8 table 77; ip rule add priority 50 lookup 77",
+        remove: "ip rule delete priority 50",
+        reason: "routing rule",
+        is_server_local: false,
+    },
+    Barrier {
+        add: "ip link add other up type bridge; ip address add ${SERVER%.*}.9/28 dev other",
+        remove: "ip link delete other",
         reason: "has a route to",
         is_server_local: false,
     },
