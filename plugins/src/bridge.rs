@@ -63,7 +63,13 @@ impl Plugin for Bridge {
     /// Finds everything by attachment alone, because the configuration may have changed since ADD,
     /// and the network namespace and `prevResult` may be missing.
     fn del(&self, call: &Call) -> Result<()> {
-        ipam::del_with(call, || detach(call))
+        let disconnection = disconnection::prepare(call);
+        let daemon = disconnection.as_ref().ok().copied().flatten();
+        ipam::del_with(call, || detach(call).and(disconnection.map(drop)))?;
+        if let Some(socket) = daemon {
+            disconnection::await_rules(socket);
+        }
+        Ok(())
     }
 
     fn check(&self, call: &Call) -> Result<()> {
@@ -254,7 +260,6 @@ fn add<'a>(
 /// Removes the attachment's record, veth pair and rules. Continues after an error.
 fn detach(call: &Call) -> Result<()> {
     let mut failures = Failures::default();
-    failures.record(disconnection::block_former_network(call));
     failures.record(records::remove(call, RulePlugin::Bridge));
     let had_own_veth = failures.record(veth::delete(call)) == Some(true);
     if let Some(mut nft) = failures.record(rules::open_if_supported()).flatten() {

@@ -1,16 +1,16 @@
-//! Cuts a running container off from a network if it leaves that network while the daemon is
-//! stopped.
+//! Cuts a running container off from a network that it leaves, before DEL returns.
 //!
 //! The daemon's rules allow a container to send to any of its networks from any of its addresses,
-//! and only the daemon can rewrite those rules. So DEL adds a separate nftables table, which drops
-//! packets from the container's remaining interfaces to the former network. The daemon deletes that
-//! table once it has updated its own rules.
+//! and only the daemon can rewrite those rules. So DEL waits for it. If it is stopped, DEL adds a
+//! separate nftables table, which drops packets from the container's remaining interfaces to the
+//! former network. The daemon deletes that table once it has updated its own rules.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use cni::admission::{self, Admission};
 use cni::network_residents::{self, HOSTS, NetworkResidents};
 use cni::networks::{DEFAULT, Networks};
 use cni::{Call, Result, daemon, identity};
@@ -20,7 +20,7 @@ use netlink::nft::{
     Concatenation, Element, Expr, Family, Hook, IpFamily, Key, KeyPart, Op, Table, Transaction,
     Type,
 };
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::shared::error::{io_error, kernel};
 use crate::shared::rules;
@@ -29,6 +29,8 @@ pub const TABLE: Table = Table::new(Family::Bridge, "heddle_disconnected");
 const BASE_CHAIN: &str = "prerouting";
 /// How long to wait for the daemon's response before treating it as stopped.
 const PATIENCE: Duration = Duration::from_millis(200);
+/// How long to wait for its rules.
+const RULES_PATIENCE: Duration = Duration::from_secs(5);
 
 /// The destinations that a container may not reach after it leaves a network.
 #[derive(Debug, PartialEq)]
@@ -38,24 +40,40 @@ struct LostAccess {
     kept: BTreeSet<IpAddr>,
 }
 
-/// Blocks the container's access to the network that this DEL removes it from. Does nothing if the
-/// container has no other attachments, or if the daemon responds.
+/// The socket of a running daemon, if a local container has interfaces in different networks. Without
+/// a daemon, this blocks the container's access to the network that this DEL removes it from.
 ///
 /// Call this before releasing the leases, because their removal is what prompts the daemon to
-/// delete the table.
-pub(crate) fn block_former_network(call: &Call) -> Result<()> {
+/// update its rules, and to delete the table.
+pub(crate) fn prepare(call: &Call) -> Result<Option<&Path>> {
     let Some(socket) = call.conf.raw()["networkSocket"].as_str().map(Path::new) else {
-        return Ok(());
+        return Ok(None);
     };
-    let run_dir = socket.with_file_name("");
-    // The file exists only while a local container has interfaces in different networks.
-    let file = run_dir.join(network_residents::FILE);
-    // Any response shows that the daemon is running.
-    if !file.exists() || daemon::post(socket, "/healthz", &Value::Null, PATIENCE).is_ok() {
-        return Ok(());
+    if !socket.with_file_name(network_residents::FILE).exists() {
+        return Ok(None);
     }
+    // Any response shows that the daemon is running.
+    if daemon::post(socket, "/healthz", &Value::Null, PATIENCE).is_ok() {
+        return Ok(Some(socket));
+    }
+    block_former_network(call, &socket.with_file_name("")).map(|()| None)
+}
+
+/// Waits until the daemon's rules reflect the released leases.
+pub(crate) fn await_rules(socket: &Path) {
+    let nothing = Admission {
+        addresses: Vec::new(),
+        networks: Networks::default(),
+    };
+    // A daemon that has just stopped updates its rules when it starts.
+    let _ = daemon::post(socket, admission::PATH, &json!(nothing), RULES_PATIENCE);
+}
+
+/// Does nothing if the container has no other attachments.
+fn block_former_network(call: &Call, run_dir: &Path) -> Result<()> {
+    let file = run_dir.join(network_residents::FILE);
     let residents =
-        network_residents::read(&run_dir).map_err(|error| io_error("read", &file, &error))?;
+        network_residents::read(run_dir).map_err(|error| io_error("read", &file, &error))?;
     let store = NameStore::new(&ipam::default_directory(&call.conf.name));
     let leases = store
         .read_all()

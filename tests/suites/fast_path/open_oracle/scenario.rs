@@ -302,8 +302,7 @@ impl<'a> Scenario<'a> {
             request
         } else {
             let request = self.twins.disconnect(&interface)?;
-            // DEL does not wait for a running daemon.
-            wait::until(REPAIR_TIMEOUT, "isolation", || self.twins.ensure_no_leaks())?;
+            self.twins.ensure_no_leaks()?;
             request
         };
         self.wait_for_leases(&[node])?;
