@@ -72,6 +72,7 @@ mod shortcut_maps;
 mod throttle;
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use axum::extract::{self, Path};
 use axum::routing::get;
@@ -86,6 +87,7 @@ use node_host::tables::OPEN_PAIRS_TABLE;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
+use tokio::time::sleep;
 use tracing::{info, warn};
 
 use self::connections::Connections;
@@ -119,6 +121,14 @@ impl Feature for FastPathFeature {
         }
         if config.fast_path == FastPath::Off {
             state.output().send_replace(Availability::Off);
+            context.spawn(async {
+                // The last connections of open pairs may still be opening or closing.
+                sleep(Duration::from_secs(60)).await;
+                if let Err(error) = delete_table(OPEN_PAIRS_TABLE) {
+                    warn!(%error, "cannot delete the nftables table for open pairs");
+                }
+                Ok(())
+            });
             return Ok(());
         }
         context.spawn(async move {

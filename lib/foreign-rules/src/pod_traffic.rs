@@ -31,6 +31,8 @@ use super::{Need, TCP, UDP};
 /// The prerouting priority at which Heddle turns invalid packets between pods into untracked ones.
 pub const FORGIVING_PRIORITY: i32 = -198;
 const UNTRACKED: u32 = NF_CT_STATE_UNTRACKED_BIT;
+const ICMP: u8 = 1;
+const ICMPV6: u8 = 58;
 /// kube-proxy's nftables table, and its iptables chains that have rules for each Service.
 const PROXY_TABLE: &str = "kube-proxy";
 const PROXY_CHAINS: [&str; 4] = [
@@ -63,7 +65,17 @@ impl PodTraffic<'_> {
         for &range in self.ranges {
             for (from, to) in &paths {
                 let on_path = tcp_and_udp(range.ip(), from, to, self.bridge);
-                flows.extend(on_path.map(|flow| (range, flow)));
+                let protocol = IpFamily::of(range.ip()).choose(ICMP, ICMPV6);
+                let errors = PacketFlow {
+                    protocol,
+                    ..on_path[0]
+                };
+                flows.extend(
+                    on_path
+                        .into_iter()
+                        .chain([errors])
+                        .map(|flow| (range, flow)),
+                );
             }
         }
         let mut pairs = Vec::new();
@@ -71,8 +83,12 @@ impl PodTraffic<'_> {
         for (range, flow) in &flows {
             let is_same_family = |peer: &&IpNetwork| peer.is_ipv4() == range.is_ipv4();
             let peers = self.ranges.iter().filter(is_same_family);
+            // ICMP errors always take the slow path, but are untracked instead of related.
+            let is_affected = |state: &&Option<u32>| {
+                [TCP, UDP].contains(&flow.protocol) || **state == Some(UNTRACKED)
+            };
             for view in flow.views(base) {
-                for &state in states(base) {
+                for &state in states(base).iter().filter(is_affected) {
                     let to_peer = |&peer| PodView::new(view, Some(*range), Some(peer), state);
                     pairs.extend(peers.clone().map(to_peer));
                 }
@@ -238,6 +254,13 @@ impl Packets for PodView<'_> {
                     .to_vec();
                 bytes.resize(*length, Byte::VARYING);
                 bytes
+            }
+            // The type "destination unreachable".
+            (Field::Header(Header::Transport, 0, 1), _) if self.view.flow.protocol == ICMP => {
+                known(&[3])
+            }
+            (Field::Header(Header::Transport, 0, 1), _) if self.view.flow.protocol == ICMPV6 => {
+                known(&[1])
             }
             (Field::Header(Header::Link, offset, _), _) => {
                 let mut bytes = self.view.load(field);

@@ -78,11 +78,13 @@ impl Conflist {
         old == self.render(pod_cidrs, mtu, &old)
     }
 
-    /// Whether the conflist has no extra plugins, whether from `chained_plugins` or from another
-    /// program.
+    /// Whether all extra plugins, from `chained_plugins` or from another program, are Heddle's.
     pub(super) fn has_only_own_plugins(&self) -> bool {
-        // The second argument lists configured plugins to ignore, and at this point there are none.
-        self.chained_plugins.is_empty() && foreign_plugins::of(&self.stored(), &[]).is_empty()
+        let appended = foreign_plugins::of(&self.stored(), &self.chained_plugins);
+        self.chained_plugins
+            .iter()
+            .chain(&appended)
+            .all(foreign_plugins::is_ours)
     }
 
     /// Writes and fsyncs the conflist for these pod CIDRs and this MTU.
