@@ -77,6 +77,7 @@ pub struct Keeper {
     has_foreign_change: Arc<AtomicBool>,
     policies: watch::Receiver<Option<PolicyState>>,
     egress: watch::Receiver<EgressReport>,
+    chain: watch::Receiver<PluginChain>,
     /// `None` until this daemon knows whether a policy or an egress address selects a local pod.
     is_needed: Option<bool>,
     /// Whether the kernel may have the filters or the table.
@@ -117,6 +118,7 @@ impl Keeper {
             has_foreign_change,
             policies: state.watch(),
             egress: state.watch(),
+            chain: state.watch(),
             is_needed: None,
             may_exist: true,
             programs: None,
@@ -158,6 +160,7 @@ impl Keeper {
                 () = self.changes.notified() => {}
                 Ok(()) = self.policies.changed() => {}
                 Ok(()) = self.egress.changed() => {}
+                Ok(()) = self.chain.changed() => self.filters.note(Event::Overrun),
                 () = link_event => {}
                 () = ticks::until(deadline) => {}
             }
@@ -236,7 +239,7 @@ impl Keeper {
             return Ok(false);
         }
         if let Some(Ok(programs)) = &self.programs {
-            let delay = self.state.watch::<PluginChain>().borrow().filter_delay();
+            let delay = self.chain.borrow().filter_delay();
             self.filters.update(programs, delay)?;
         }
         Ok(true)

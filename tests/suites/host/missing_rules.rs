@@ -284,7 +284,7 @@ pub fn neighbour_reaches_a_published_port() -> Result {
         exchange(client.pod.space(), address.parse()?, b"x")?;
     }
     let status = member.status()?;
-    ensure!(status["drops"]["missing_rules"] == 0, "{status:#}");
+    ensure!(status["drops"]["missing_rules"].is_null(), "{status:#}");
     Ok(())
 }
 
