@@ -12,9 +12,11 @@
 //! `helm rollback` could not.
 //!
 //! - `keeper`: decides when the gate exists and when it is open
-//! - `filters`, `program`: the filters and their eBPF programs; `table`: the nftables tables
+//! - `filters`, `hooks`, `program`: the filters and their eBPF programs; `table`: the nftables tables
 
+mod error;
 mod filters;
+mod hooks;
 mod keeper;
 mod program;
 mod table;
@@ -25,6 +27,7 @@ use node_api::config::Config;
 use node_api::status::{About, Status, Warning};
 use node_api::{Problem, Severity};
 
+pub use self::error::Error as GateError;
 use self::keeper::{Keeper, Limitations};
 pub use self::program::GateDrops;
 use crate::core::conditions::Conditions;
@@ -44,7 +47,7 @@ impl Feature for GateFeature {
     fn start(&self, context: &mut Context) -> Result<(), Error> {
         let config = context.config.clone();
         if !config.may_guard_missing_rules() {
-            remove_gate(&config).map_err(Problem::from)?;
+            remove(&config).map_err(|error| Problem::new(SUBJECT, error))?;
             return Ok(());
         }
         context.track::<Limitations>();
@@ -72,7 +75,8 @@ impl Feature for GateFeature {
     }
 
     fn cleanup(&self, config: &Config, cleanup: &mut Cleanup) {
-        cleanup.record(format!("the {SUBJECT}"), remove_gate(config));
+        let removed = remove_gate(config).map_err(|error| Problem::new(SUBJECT, error));
+        cleanup.record(format!("the {SUBJECT}"), removed);
     }
 }
 
@@ -81,7 +85,13 @@ impl Feature for GateFeature {
 ///
 /// # Errors
 /// If the kernel refuses a request.
-pub fn remove_gate(config: &Config) -> netlink::Result<bool> {
+pub fn remove_gate(config: &Config) -> Result<bool, GateError> {
+    let has_existed = remove(config)?;
+    filters::remove_qdisc(&mut Handle::new()?, &config.bridge)?;
+    Ok(has_existed)
+}
+
+fn remove(config: &Config) -> Result<bool, GateError> {
     let had_filters = filters::remove(&mut Handle::new()?, &config.bridge)?;
     Ok(delete_table(table::TABLE)? | delete_table(table::LATE_TABLE)? | had_filters)
 }

@@ -4,7 +4,7 @@
 pub mod access;
 mod blockades;
 mod forwarding;
-pub mod missing_rules;
+mod missing_rules;
 mod neighbours;
 pub mod preference;
 mod reload;

@@ -153,7 +153,11 @@ fn write_runtime_cache(member: &Member, placed: &Placed) -> Result {
 /// Waits until a trace has hops with exactly these kinds of objects and arrives, and returns it.
 fn expect_hops(member: &Member, from: &str, to: &str, kinds: &[&str]) -> Result<Value> {
     wait::until(TIMEOUT, "trace to the destination", || {
-        let (success, trace) = trace(member, from, to)?;
+        let (success, mut trace) = trace(member, from, to)?;
+        // This hop appears once the daemon has granted its lease.
+        if let Some(hops) = trace["hops"].as_array_mut() {
+            hops.retain(|hop| hop["object"] != "fast path");
+        }
         ensure!(
             success && trace["arrives"] == true && object_kinds(&trace) == kinds,
             "{trace:#}"

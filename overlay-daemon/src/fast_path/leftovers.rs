@@ -15,7 +15,7 @@ use node_host::run_files;
 use serde::Deserialize;
 
 use crate::system::clocks::boot_id;
-use crate::system::tcx;
+use crate::system::tcx::{self, TcxHook};
 
 #[derive(Debug, Deserialize)]
 struct Record {
@@ -41,7 +41,7 @@ pub fn remove(config: &Config) -> Result<bool, Problem> {
     let mut has_detached = false;
     for link in route.links()? {
         for &id in &programs {
-            has_detached |= tcx::detach_ingress(link.index, id).map_err(|error| {
+            has_detached |= tcx::detach(link.index, TcxHook::Ingress, id).map_err(|error| {
                 Problem::new(
                     &link.name,
                     format!("cannot detach an eBPF program: {error}"),

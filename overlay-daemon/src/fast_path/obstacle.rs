@@ -6,7 +6,7 @@ use foreign_rules::PacketRule;
 use ipnetwork::IpNetwork;
 use node_api::names::DEVICES;
 
-use crate::system::tcx::{TcxHook, tcx_programs};
+use crate::system::tcx::{TcxHook, program_ids};
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Obstacle {
@@ -88,9 +88,9 @@ impl From<netlink::Error> for Obstacle {
     }
 }
 
-/// The number of tcx programs on one of a link's hooks. A failed query counts as an obstacle.
-pub fn count_programs(index: u32, name: &str, hook: TcxHook) -> Result<usize, Obstacle> {
-    tcx_programs(index, hook).map_err(|error| {
+/// The ids of the tcx programs on one of a link's hooks. A failed query counts as an obstacle.
+pub fn programs(index: u32, name: &str, hook: TcxHook) -> Result<Vec<u32>, Obstacle> {
+    program_ids(index, hook).map_err(|error| {
         Obstacle::Unreadable(format!("cannot list the eBPF programs of {name}: {error}"))
     })
 }

@@ -24,12 +24,13 @@ use node_host::forwarding::bridge_netfilter;
 
 use super::dns_clients::DnsClients;
 use super::maps::{End, Ends, Forwarding, Transmission};
-use super::obstacle::{Obstacle, count_programs};
+use super::obstacle::{Obstacle, programs};
 use super::padding;
 use super::queues::{self, Qdiscs};
 use super::shortcut;
 use super::shortcut_maps::ShortcutConfig;
 use super::throttle::Throttle;
+use crate::system::pod_links::recorded_gate_programs;
 use crate::system::tcx::TcxHook;
 
 /// The minimum interval for polling state that has no change notifications.
@@ -203,7 +204,7 @@ impl ObstacleFinder {
         if self.avoids_opaque_filters && has_legacy_ebtables()? {
             return Err(Obstacle::Ebtables);
         }
-        if self.avoids_opaque_filters && bridge.is_some_and(|bridge| bridge.has_xdp) {
+        if self.avoids_opaque_filters && bridge.as_ref().is_some_and(|bridge| bridge.has_xdp) {
             return Err(Obstacle::Xdp(self.bridge.name.clone()));
         }
         // The programs would take packets past the check that they have arrived encrypted.
@@ -211,19 +212,27 @@ impl ObstacleFinder {
             return Err(Obstacle::Ipsec);
         }
         self.qdiscs = Qdiscs::read(&mut self.route)?;
-        self.check_bridge()
+        self.check_bridge(
+            &bridge
+                .as_ref()
+                .map(recorded_gate_programs)
+                .unwrap_or_default(),
+        )
     }
 
     /// Fails if something on the bridge must see the packets, or moves them off the CPU on which
     /// they arrived.
-    fn check_bridge(&mut self) -> Result<(), Obstacle> {
+    fn check_bridge(&mut self, own_programs: &[u32]) -> Result<(), Obstacle> {
         let Interface { index, name, .. } = &self.bridge;
         if self.qdiscs.are_in_use(&mut self.route, *index)? {
             return Err(Obstacle::BridgeQueue(name.clone()));
         }
         queues::check_steering(name)?;
         for hook in [TcxHook::Ingress, TcxHook::Egress] {
-            if count_programs(*index, name, hook)? > 0 {
+            if !programs(*index, name, hook)?
+                .iter()
+                .all(|id| own_programs.contains(id))
+            {
                 return Err(Obstacle::Program(name.clone()));
             }
         }
@@ -280,7 +289,7 @@ impl ObstacleFinder {
             // Any tcx program after ours would miss the packets; the count includes our own. On a
             // pod's link (a bridge port), our program is a filter, and runs after all tcx programs
             // anyway.
-            if !from.is_port && count_programs(from.index, &from.name, TcxHook::Ingress)? > 1 {
+            if !from.is_port && programs(from.index, &from.name, TcxHook::Ingress)?.len() > 1 {
                 return Err(Obstacle::Program(from.name.clone()));
             }
             if from.is_port && self.avoids_opaque_filters {

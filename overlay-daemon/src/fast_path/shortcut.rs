@@ -12,7 +12,7 @@ use netlink::{Handle, Link, ethtool, sysctl};
 use node_api::names::DEVICES;
 
 use super::links::find_uplink;
-use super::obstacle::{Obstacle, count_programs};
+use super::obstacle::{Obstacle, programs};
 use super::queues::{self, Qdiscs};
 use super::shortcut_maps::ShortcutConfig;
 use crate::system::tcx::TcxHook;
@@ -73,7 +73,7 @@ fn check_uplink(route: &mut Handle) -> Result<(), Obstacle> {
 
 /// Fails unless the link's hook has exactly one tcx program, which we assume is ours.
 fn check_only_program(index: u32, name: &str, hook: TcxHook) -> Result<(), Obstacle> {
-    if count_programs(index, name, hook)? != 1 {
+    if programs(index, name, hook)?.len() != 1 {
         return Err(Obstacle::Programs(name.to_owned()));
     }
     Ok(())

@@ -1,23 +1,27 @@
-//! Attaches the gate's filters to both directions of the bridge and of the pods' ports.
+//! Keeps the gate's programs on both directions of the bridge and of the pods' ports.
+//!
+//! A link with the queueing discipline `clsact` gets them as filters, and any other with tcx. Before
+//! Linux 6.6, it gets that queueing discipline instead, which costs it a few packets.
 
 use std::collections::BTreeMap;
-use std::os::fd::AsFd;
 use std::time::Duration;
 
 use itertools::Itertools;
-use netlink::tc::{self, Direction, Filter, FilterQdisc, ProgramFilter, Qdisc};
-use netlink::{Event, Handle, Link, Request, Solicitation};
-use node_api::names::GATE_FILTER;
+use netlink::link::{add_alternative_name, delete_alternative_name};
+use netlink::tc::{self, FilterQdisc, Qdisc};
+use netlink::{Event, Handle, Link, Solicitation};
 use tokio::time::Instant;
 
+use super::error::Error;
+use super::hooks::{self, NOTHING, filters_of, is_gate};
 use super::program::Programs;
-use crate::system::pod_links::{ChangedLinks, is_own_filter, leads_to_pod};
+use crate::system::pod_links::{
+    ChangedLinks, gate_record, is_own_filter, leads_to_pod, recorded_gate_programs,
+};
+use crate::system::tcx::lacks_tcx;
 
-/// After other programs' filters, which then see no tag, and before the fast path's, which must not
-/// learn the path of a dropped packet.
-const PRIORITY: u32 = 0xfffe;
-/// How long a port may lack a queueing discipline for filters before it gets ours. A plugin may be
-/// about to add its own.
+/// How long a port may lack a queueing discipline for filters before it gets ours, without tcx. A
+/// plugin may be about to add its own.
 const QDISC_DELAY: Duration = Duration::from_secs(5);
 
 pub struct Filters {
@@ -54,35 +58,58 @@ impl Filters {
     }
 
     /// Attaches the filters that are due. A new port has to stay without any for `delay`.
-    pub fn update(&mut self, programs: &Programs, delay: Duration) -> netlink::Result<()> {
+    pub fn update(&mut self, programs: &Programs, delay: Duration) -> Result<(), Error> {
+        let now = Instant::now();
+        if self.changed.is_empty() && self.deadline().is_none_or(|due| now < due) {
+            return Ok(());
+        }
         // After an error, all links are read again.
         let changed = std::mem::take(&mut self.changed);
-        if !changed.is_empty() {
-            self.read_links(&changed)?;
-        }
-        let now = Instant::now();
-        let mut due = self
-            .links
-            .values_mut()
-            .filter(|known| known.due.is_some_and(|due| due <= now))
-            .peekable();
-        if due.peek().is_some() {
-            let qdiscs = self
-                .route
-                .qdiscs()?
-                .into_iter()
-                .into_group_map_by(|qdisc| qdisc.link);
-            for known in due {
-                let own = qdiscs.get(&known.link.index).map_or(&[][..], Vec::as_slice);
-                let requests = known.plan(&mut self.route, programs, own, delay)?;
-                match self.route.execute(requests) {
-                    // The link has just been deleted, and its event follows.
-                    Err(_) if self.route.link_by_index(known.link.index)?.is_none() => {}
-                    outcome => outcome?,
-                }
-            }
+        let bridge = self.route.link(&self.bridge_name)?;
+        let current = [programs.tag.id, programs.check.id];
+        let recorded = bridge
+            .as_ref()
+            .map(recorded_gate_programs)
+            .unwrap_or_default();
+        let own = [&recorded[..], &current].concat();
+        let bridge = bridge.map(|bridge| bridge.index);
+        self.read_links(&changed, bridge, &own, now)?;
+        if let Some(bridge) = bridge {
+            let unrecorded = current.iter().filter(|id| !recorded.contains(id));
+            let additions = unrecorded.map(|id| add_alternative_name(bridge, &gate_record(*id)));
+            self.route.execute(additions.collect())?;
+            self.examine_due_links(programs, &own, delay, now)?;
+            let former = recorded.into_iter().filter(|id| !current.contains(id));
+            delete_records(&mut self.route, bridge, former)?;
         }
         self.changed = ChangedLinks::NONE;
+        Ok(())
+    }
+
+    fn examine_due_links(
+        &mut self,
+        programs: &Programs,
+        own: &[u32],
+        delay: Duration,
+        now: Instant,
+    ) -> Result<(), Error> {
+        let is_due = |known: &KnownLink| known.due.is_some_and(|due| due <= now);
+        if !self.links.values().any(is_due) {
+            return Ok(());
+        }
+        let qdiscs = self
+            .route
+            .qdiscs()?
+            .into_iter()
+            .into_group_map_by(|qdisc| qdisc.link);
+        for known in self.links.values_mut().filter(|known| is_due(known)) {
+            let qdiscs = qdiscs.get(&known.link.index).map_or(&[][..], Vec::as_slice);
+            match known.attach(&mut self.route, (programs, own), qdiscs, delay) {
+                // The link has just been deleted, and its event follows.
+                Err(_) if self.route.link_by_index(known.link.index)?.is_none() => {}
+                outcome => outcome?,
+            }
+        }
         Ok(())
     }
 
@@ -110,24 +137,25 @@ impl Filters {
     }
 
     /// Removes all filters, and forgets the links.
-    pub fn remove(&mut self) -> netlink::Result<()> {
+    pub fn remove(&mut self) -> Result<(), Error> {
         self.links.clear();
         self.changed = ChangedLinks::All;
         remove(&mut self.route, &self.bridge_name).map(drop)
     }
 
     /// Reads the changed links, and makes those that need the filters due.
-    fn read_links(&mut self, changed: &ChangedLinks) -> netlink::Result<()> {
-        let bridge = self
-            .route
-            .link(&self.bridge_name)?
-            .map(|bridge| bridge.index);
+    fn read_links(
+        &mut self,
+        changed: &ChangedLinks,
+        bridge: Option<u32>,
+        own: &[u32],
+        now: Instant,
+    ) -> Result<(), Error> {
         let links = changed.read(&mut self.route)?;
         let mut former: BTreeMap<_, _> = self
             .links
             .extract_if(.., |index, _| changed.contains(*index))
             .collect();
-        let now = Instant::now();
         for link in links {
             let former = former.remove(&link.index);
             if bridge.is_some_and(|bridge| needs_filters(&link, bridge)) {
@@ -141,9 +169,7 @@ impl Filters {
                 self.links.insert(known.link.index, known);
             } else if former.is_some() {
                 // Outside a bridge, nothing would remove the tag.
-                let filters = filters_of(&mut self.route, link.index)?;
-                self.route
-                    .execute_ignoring(deletions(&filters), netlink::Error::is_not_found)?;
+                hooks::clear(&mut self.route, link.index, own)?;
             }
         }
         Ok(())
@@ -151,78 +177,59 @@ impl Filters {
 }
 
 impl KnownLink {
-    /// The requests that give the link the filters that it can have beside its `qdiscs`.
-    fn plan(
+    /// Gives the link the programs that it can have beside its `qdiscs`. `own` has the ids of this
+    /// and of earlier daemons' programs.
+    fn attach(
         &mut self,
         route: &mut Handle,
-        programs: &Programs,
+        (programs, own): (&Programs, &[u32]),
         qdiscs: &[Qdisc],
         delay: Duration,
-    ) -> netlink::Result<Vec<Request>> {
+    ) -> Result<(), Error> {
         let index = self.link.index;
         let is_bridge = self.link.bridge.is_some();
         let qdisc = qdiscs.iter().find_map(|qdisc| qdisc.for_filters);
-        let is_ours = self
-            .link
-            .alias
-            .as_ref()
-            .is_some_and(|alias| alias.starts_with("heddle"));
-        // The bridge's egress is where the host's packets enter it.
-        let mut wanted = if is_bridge {
-            vec![
-                (Direction::Ingress, &programs.check),
-                (Direction::Egress, &programs.tag),
-            ]
-        } else {
-            vec![
-                (Direction::Ingress, &programs.tag),
-                (Direction::Egress, &programs.check),
-            ]
-        };
+        let alias = self.link.alias.as_deref().unwrap_or_default();
         self.due = None;
+        let mut wanted = [Some(&programs.tag), Some(&programs.check)];
+        if is_bridge {
+            // The bridge's egress is where the host's packets enter it.
+            wanted.reverse();
+            if qdiscs.iter().any(|qdisc| qdisc.for_filters.is_none()) {
+                self.obstacle = Some("has a queue, which could classify packets by their mark");
+                wanted[1] = None;
+            }
+        } else if qdisc != Some(FilterQdisc::Clsact) && !alias.starts_with("heddle") {
+            wanted = NOTHING;
+        }
+        if qdisc != Some(FilterQdisc::Clsact) && !lacks_tcx(index) {
+            return hooks::set_tcx(index, wanted, own);
+        }
         if qdisc == Some(FilterQdisc::Ingress) {
             self.obstacle = Some("has an ingress qdisc, as for a bandwidth limit");
-            wanted.clear();
-        } else if qdisc.is_none() && !is_bridge && !is_ours {
-            wanted.clear();
-        } else if is_bridge && qdiscs.iter().any(|qdisc| qdisc.for_filters.is_none()) {
-            self.obstacle = Some("has a queue, which could classify packets by their mark");
-            wanted.pop();
+            return Ok(());
         }
-        let mut own = filters_of(route, index)?;
-        if !own.iter().all(is_own_filter) {
+        let filters = filters_of(route, index)?;
+        if !filters.iter().all(is_own_filter) {
             self.obstacle.get_or_insert(
                 "has another program's filter, whose verdict skips ours unless it is \"continue\"",
             );
         }
-        own.retain(is_gate);
-        if own.len() == wanted.len() && self.has_programs {
-            return Ok(Vec::new());
-        }
         let start = self.first_seen + if qdisc.is_some() { delay } else { QDISC_DELAY };
-        if !is_bridge && own.is_empty() && Instant::now() < start {
+        if !is_bridge && !filters.iter().any(is_gate) && Instant::now() < start {
             self.due = Some(start);
-            return Ok(Vec::new());
+            return hooks::set_tcx(
+                index,
+                wanted.map(|it| it.filter(|_| !lacks_tcx(index))),
+                own,
+            );
         }
+        if qdisc.is_none() && wanted[0].is_some() {
+            route.execute(vec![tc::add_clsact_qdisc(index)])?;
+        }
+        hooks::set_filters(route, index, wanted, !self.has_programs)?;
         self.has_programs = true;
-        let mut requests = Vec::new();
-        if own.len() > wanted.len() {
-            requests.extend(deletions(&own));
-        }
-        if qdisc.is_none() && !wanted.is_empty() {
-            requests.push(tc::add_clsact_qdisc(index));
-        }
-        for (direction, program) in wanted {
-            let filter = ProgramFilter {
-                link: index,
-                direction,
-                priority: PRIORITY,
-                handle: GATE_FILTER,
-                program: program.as_fd(),
-            };
-            requests.push(filter.replace());
-        }
-        Ok(requests)
+        hooks::set_tcx(index, NOTHING, own)
     }
 }
 
@@ -231,54 +238,48 @@ fn needs_filters(link: &Link, bridge: u32) -> bool {
     link.index == bridge || leads_to_pod(link, bridge)
 }
 
-fn is_gate(filter: &Filter) -> bool {
-    filter.handle() == GATE_FILTER
+fn delete_records(
+    route: &mut Handle,
+    bridge: u32,
+    programs: impl IntoIterator<Item = u32>,
+) -> netlink::Result<()> {
+    let deletions = programs
+        .into_iter()
+        .map(|id| delete_alternative_name(bridge, &gate_record(id)));
+    route.execute_ignoring(deletions.collect(), netlink::Error::is_not_found)
 }
 
-fn filters_of(route: &mut Handle, link: u32) -> netlink::Result<Vec<Filter>> {
-    let mut filters = route.clsact_filters(link, Direction::Ingress)?;
-    filters.extend(route.clsact_filters(link, Direction::Egress)?);
-    Ok(filters)
-}
-
-fn deletions(filters: &[Filter]) -> Vec<Request> {
-    filters
-        .iter()
-        .filter(|filter| is_gate(filter))
-        .map(Filter::delete)
-        .collect()
-}
-
-/// Whether the bridge has a filter of the gate.
+/// Whether the bridge has the gate's programs.
 pub fn exist(route: &mut Handle, bridge: &str) -> netlink::Result<bool> {
+    Ok(route
+        .link(bridge)?
+        .is_some_and(|bridge| !recorded_gate_programs(&bridge).is_empty()))
+}
+
+/// Removes the programs, and returns whether there were any.
+pub fn remove(route: &mut Handle, bridge: &str) -> Result<bool, Error> {
     let Some(bridge) = route.link(bridge)? else {
         return Ok(false);
     };
-    Ok(filters_of(route, bridge.index)?.iter().any(is_gate))
-}
-
-/// Removes the filters, and returns whether there were any.
-pub fn remove(route: &mut Handle, bridge: &str) -> netlink::Result<bool> {
-    let Some(Link { index: bridge, .. }) = route.link(bridge)? else {
-        return Ok(false);
-    };
-    let mut has_removed = false;
-    for link in route
-        .links()?
-        .iter()
-        .filter(|link| needs_filters(link, bridge))
-    {
-        let filters = filters_of(route, link.index)?;
-        if !filters.iter().any(is_gate) {
-            continue;
-        }
-        has_removed = true;
-        // Release 0.7.0 has no fast path beside any queueing discipline on the bridge.
-        if link.index == bridge && filters.iter().all(is_gate) {
-            route.delete_clsact_qdisc(bridge)?;
-        } else {
-            route.execute_ignoring(deletions(&filters), netlink::Error::is_not_found)?;
+    let own = recorded_gate_programs(&bridge);
+    for link in route.links()? {
+        if needs_filters(&link, bridge.index) {
+            hooks::clear(route, link.index, &own)?;
         }
     }
-    Ok(has_removed)
+    delete_records(route, bridge.index, own.iter().copied())?;
+    Ok(!own.is_empty())
+}
+
+/// Deletes the bridge's `clsact` if it is empty and may be ours. Release 0.7.0 has no fast path beside
+/// it. This costs a few packets.
+pub fn remove_qdisc(route: &mut Handle, bridge: &str) -> netlink::Result<()> {
+    if let Some(Link { index, .. }) = route.link(bridge)?
+        && lacks_tcx(index)
+        && route.filter_qdisc(index)? == Some(FilterQdisc::Clsact)
+        && filters_of(route, index)?.is_empty()
+    {
+        route.delete_clsact_qdisc(index)?;
+    }
+    Ok(())
 }

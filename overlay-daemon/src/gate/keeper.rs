@@ -20,6 +20,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 use tracing::{debug, warn};
 
+use super::error::Error;
 use super::filters::Filters;
 use super::program::Programs;
 use super::table;
@@ -171,7 +172,7 @@ impl Keeper {
     }
 
     /// Returns false while the gate waits for the restricting tables.
-    fn update(&mut self) -> netlink::Result<bool> {
+    fn update(&mut self) -> Result<bool, Error> {
         while is_readable(self.events.as_fd()) {
             if self.events.drain(|event| self.filters.note(event)).is_err() {
                 self.filters.note(Event::Overrun);
@@ -186,7 +187,7 @@ impl Keeper {
             Some(true) => {
                 match self.install() {
                     Ok(true) => {}
-                    Err(error) if lacks_feature(&error) => {
+                    Err(Error::Netlink(error)) if lacks_feature(&error) => {
                         self.programs = Some(Err(error.to_string()))
                     }
                     outcome => return outcome,
@@ -218,7 +219,7 @@ impl Keeper {
     }
 
     /// Opens the gate, and then attaches the filters. Returns false if it has to wait.
-    fn install(&mut self) -> netlink::Result<bool> {
+    fn install(&mut self) -> Result<bool, Error> {
         if self
             .programs
             .get_or_insert_with(|| load(&self.state))
@@ -227,9 +228,13 @@ impl Keeper {
             return Ok(true);
         }
         self.may_exist = true;
-        let has_foreign_change = self.has_foreign_change.swap(false, Ordering::Relaxed);
-        if has_foreign_change && self.monitor.awaits_repair(&RESTRICTING) {
-            self.table.delete()?;
+        if self.has_foreign_change.swap(false, Ordering::Relaxed) {
+            // Other changes are mostly harmless, and their repair must not cost packets.
+            for table in RESTRICTING {
+                if self.monitor.awaits_repair(&[table]) && !self.nft.has_table(table)? {
+                    self.table.delete()?;
+                }
+            }
         }
         if !self.late_table.is_intact() {
             self.late_table
@@ -282,7 +287,7 @@ impl Keeper {
             && self.state.watch::<OverlayReport>().borrow().passes > 0
     }
 
-    fn remove(&mut self) -> netlink::Result<()> {
+    fn remove(&mut self) -> Result<(), Error> {
         if self.may_exist {
             self.filters.remove()?;
             self.table.delete()?;

@@ -13,8 +13,13 @@ static OBJECT: &[u8] = include_bytes_aligned!("../../bpf/gate.o");
 
 pub struct Programs {
     /// For frames that enter the bridge, and for those that leave it.
-    pub tag: ProgramFd,
-    pub check: ProgramFd,
+    pub tag: Program,
+    pub check: Program,
+}
+
+pub struct Program {
+    pub descriptor: ProgramFd,
+    pub id: u32,
 }
 
 /// Counts the packets that this daemon's filters have dropped. Clones share the counter.
@@ -34,10 +39,13 @@ impl GateDrops {
 impl Programs {
     pub fn load(drops: &GateDrops) -> Result<Self, EbpfError> {
         let mut loaded = Ebpf::load(OBJECT)?;
-        let mut load = |name| -> Result<ProgramFd, ProgramError> {
+        let mut load = |name| -> Result<Program, ProgramError> {
             let program = classifier(loaded.program_mut(name))?;
             program.load()?;
-            Ok(program.fd()?.try_clone()?)
+            Ok(Program {
+                descriptor: program.fd()?.try_clone()?,
+                id: program.info()?.id(),
+            })
         };
         let programs = Self {
             tag: load("heddle_tag")?,

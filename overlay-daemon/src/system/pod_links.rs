@@ -7,6 +7,8 @@ use netlink::tc::Filter;
 use netlink::{Event, Handle, Link};
 use node_api::names::{FAST_PATH_FILTER, GATE_FILTER};
 
+const GATE_RECORD: &str = "heddle-gate-";
+
 /// The plugins that the runtime executes for a new pod. Published by the conflist writer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum PluginChain {
@@ -80,4 +82,18 @@ pub fn leads_to_pod(link: &Link, bridge: u32) -> bool {
 /// Whether the filter belongs to the fast path or to the gate.
 pub fn is_own_filter(filter: &Filter) -> bool {
     [FAST_PATH_FILTER, GATE_FILTER].contains(&filter.handle())
+}
+
+/// The bridge's alternative name that records a program of the gate. Without CAP_SYS_ADMIN, a tcx
+/// program is known only by its id, and a file could get lost while the program is attached.
+pub fn gate_record(program: u32) -> String {
+    format!("{GATE_RECORD}{program}")
+}
+
+/// The ids of the gate's programs that may be attached to this bridge or its ports with tcx.
+pub fn recorded_gate_programs(bridge: &Link) -> Vec<u32> {
+    let names = bridge.alternative_names.iter();
+    names
+        .filter_map(|name| name.strip_prefix(GATE_RECORD)?.parse().ok())
+        .collect()
 }

@@ -1,6 +1,9 @@
-//! Lists the tcx programs of a link, and detaches programs that another process has left there.
+//! Lists the tcx programs of a link, and attaches programs that outlive the process.
 //!
-//! aya can do neither, because it opens each program, which requires CAP_SYS_ADMIN.
+//! aya can do neither. Its query opens each program, which requires CAP_SYS_ADMIN. And it always
+//! attaches through a `bpf_link`, so the program is detached when that file descriptor is closed.
+
+use std::os::fd::{AsRawFd, BorrowedFd};
 
 use nix::errno::Errno;
 use nix::libc;
@@ -29,7 +32,7 @@ struct Query {
     revision: u64,
 }
 
-/// The part of `union bpf_attr` for `BPF_PROG_DETACH`.
+/// The part of `union bpf_attr` for `BPF_PROG_ATTACH` and `BPF_PROG_DETACH`.
 #[derive(Default)]
 #[repr(C)]
 struct Attachment {
@@ -55,7 +58,24 @@ struct Chain {
 /// # Errors
 /// If the query fails for another reason. The caller must not assume that the link has no programs.
 pub(crate) fn tcx_programs(link: u32, hook: TcxHook) -> nix::Result<usize> {
-    Ok(empty_without_hook(query(link, hook))?.ids.len())
+    Ok(program_ids(link, hook)?.len())
+}
+
+/// Like [`tcx_programs`], but returns their ids.
+pub(crate) fn program_ids(link: u32, hook: TcxHook) -> nix::Result<Vec<u32>> {
+    Ok(empty_without_hook(query(link, hook))?.ids)
+}
+
+/// Attaches a program behind the others. It stays until [`detach`] is called.
+pub(crate) fn attach(link: u32, hook: TcxHook, program: BorrowedFd<'_>) -> nix::Result<()> {
+    const BPF_PROG_ATTACH: libc::c_long = 8;
+    let attachment = Attachment {
+        link,
+        program: program.as_raw_fd().cast_unsigned(),
+        hook: hook as u32,
+        ..Attachment::default()
+    };
+    change(BPF_PROG_ATTACH, attachment)
 }
 
 /// Whether the kernel predates tcx. `link` is the index of any link.
@@ -63,15 +83,16 @@ pub(crate) fn lacks_tcx(link: u32) -> bool {
     query(link, TcxHook::Ingress) == Err(Errno::EINVAL)
 }
 
-/// Detaches the ingress program with this id, and returns whether the link had it.
+/// Detaches the program with this id, and returns whether the link had it.
 ///
 /// Opening a program by its id requires CAP_SYS_ADMIN, so we identify the program by its position
 /// in the chain instead. We also pass the chain's revision, so that the kernel refuses the request
 /// if the chain has changed since our query.
-pub(crate) fn detach_ingress(link: u32, id: u32) -> nix::Result<bool> {
+pub(crate) fn detach(link: u32, hook: TcxHook, id: u32) -> nix::Result<bool> {
+    const BPF_PROG_DETACH: libc::c_long = 9;
     const BPF_F_BEFORE: u32 = 1 << 3;
     const BPF_F_ID: u32 = 1 << 5;
-    let chain = empty_without_hook(query(link, TcxHook::Ingress))?;
+    let chain = empty_without_hook(query(link, hook))?;
     let Some(position) = chain.ids.iter().position(|other| *other == id) else {
         return Ok(false);
     };
@@ -80,13 +101,13 @@ pub(crate) fn detach_ingress(link: u32, id: u32) -> nix::Result<bool> {
     let next = chain.ids.get(position + 1).copied();
     let attachment = Attachment {
         link,
-        hook: TcxHook::Ingress as u32,
+        hook: hook as u32,
         flags: next.map_or(0, |_| BPF_F_BEFORE | BPF_F_ID),
         relative_id: next.unwrap_or(0),
         expected_revision: chain.revision,
         ..Attachment::default()
     };
-    detach(attachment).map(|()| true)
+    change(BPF_PROG_DETACH, attachment).map(|()| true)
 }
 
 /// Maps the two errors that imply "no programs" to an empty chain.
@@ -122,12 +143,10 @@ fn query(link: u32, hook: TcxHook) -> nix::Result<Chain> {
 }
 
 #[allow(unsafe_code, reason = "see the module's documentation")]
-fn detach(attachment: Attachment) -> nix::Result<()> {
-    const BPF_PROG_DETACH: libc::c_long = 9;
+fn change(command: libc::c_long, attachment: Attachment) -> nix::Result<()> {
     let size = size_of::<Attachment>();
     // SAFETY: the kernel only reads `attachment`, which has no pointers.
-    let status =
-        unsafe { libc::syscall(libc::SYS_bpf, BPF_PROG_DETACH, &raw const attachment, size) };
+    let status = unsafe { libc::syscall(libc::SYS_bpf, command, &raw const attachment, size) };
     Errno::result(status).map(drop)
 }
 

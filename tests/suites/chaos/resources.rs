@@ -222,7 +222,10 @@ pub fn idle_connections_do_not_block_the_status_api() -> Result {
     ensure!(status["ready"] == true, "{status:#}");
     let response_time = start.elapsed();
     let open = open_files(pid)?;
-    ensure!(open < 200, "{open} open files");
+    ensure!(
+        open < initial + 150,
+        "{open} open files, at first {initial}"
+    );
     // The daemon closes connections without a complete request after 10 s.
     wait::until(TIMEOUT, "closed idle connections", || {
         let open = open_files(pid)?;

@@ -24,7 +24,7 @@ pub fn programs_load_with_the_shipped_capabilities() -> Result {
 pub fn pods_wait_for_the_programs_only_with_further_plugins() -> Result {
     let mut cluster = Cluster::with(|name, _| {
         let plugins = if name == "n1" {
-            "{type = \"heddle-tuning\"}"
+            "{type = \"tuning\"}"
         } else {
             ""
         };

@@ -14,7 +14,7 @@ use crate::network_policy::testbed::{Testbed, policy, send_all_errors};
 const PORT: u16 = 7000;
 
 pub fn conntrack_policies_and_ip_rules_see_each_packet() -> Result {
-    let testbed = Testbed::new()?;
+    let testbed = Testbed::with(24, r#"disabled_guards = ["missing_rules"]"#)?;
     let (member, client) = (&testbed.members[0], testbed.add(0, "client", "app=client")?);
     let servers = [
         testbed.add(0, "near", "app=server")?,

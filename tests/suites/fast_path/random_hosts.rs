@@ -117,6 +117,10 @@ fn compare_trials(uplink: Uplink, trials: &[Trial], processors: &Processors) -> 
 
 fn compare(trial: &Trial, slow: &Testbed<'_>, fast: &Testbed<'_>, open: &Testbed<'_>) -> Result {
     let shape = &trial.shape;
+    // An earlier trial's translated connections would close the open pairs. A change to nftables makes
+    // the daemon look again.
+    let reset = "conntrack -F; nft add table ip again; nft delete table ip again";
+    lab::inspect::sh(open.member().node.space(), reset)?;
     open.member().wait_for("open pairs", |status| {
         status["fast_path"]["open_pairs"] == true
     })?;

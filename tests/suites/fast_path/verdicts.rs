@@ -90,7 +90,7 @@ const NFTABLES: &[(&str, &str, Expected)] = &[
     ("ip filter forward", "policy drop; ip saddr 10.32.0.0/13 accept", DROPS),
     ("ip filter forward", "policy drop; ip daddr 10.0.0.0/8 accept", PASSES),
     ("ip filter forward", "policy drop; meta l4proto tcp accept", DROPS),
-    ("ip filter forward", "policy drop; ip protocol tcp accept; ip protocol udp accept", PASSES),
+    ("ip filter forward", "policy drop; ip protocol tcp accept; ip protocol udp accept; ip protocol icmp accept", PASSES),
     ("ip filter forward", "policy drop; iifname cbr0 accept", DROPS),
     ("ip filter forward", "policy drop; iif cbr0 accept; oif cbr0 accept", PASSES),
     ("ip filter forward", "ip daddr 10.47.255.255 drop", DROPS),

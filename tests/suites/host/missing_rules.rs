@@ -15,6 +15,7 @@ use crate::network_policy::testbed::{Testbed, policy};
 use crate::networks::containers::Containers;
 
 const FLUSH: &str = "nft flush ruleset";
+const FILTER: &str = "0x68656467";
 /// The addresses of the lab's router in the first node's LAN.
 const ROUTER: [&str; 2] = ["192.0.1.1", "fd00:1::1"];
 
@@ -22,18 +23,22 @@ const ROUTER: [&str; 2] = ["192.0.1.1", "fd00:1::1"];
 fn has_guard(node: &Space) -> Result<bool> {
     let objects = sh(
         node,
-        "nft list tables; for link in $(ls /sys/class/net); do
+        "nft list tables; ip link; for link in $(ls /sys/class/net); do
         tc filter show dev $link ingress; tc filter show dev $link egress; done",
     )?;
-    Ok(objects.contains("heddle_gate") || objects.contains("0x68656467"))
+    Ok(["heddle_gate", "heddle-gate", FILTER]
+        .iter()
+        .any(|part| objects.contains(part)))
 }
 
-/// Waits until the bridge and all its ports have the filters.
-pub fn wait_for_guard(node: &Space) -> Result {
-    let script = "for link in cbr0 $(ls /sys/class/net/cbr0/brif); do
-        tc filter show dev $link egress | grep -q 0x68656467 || exit 1; done";
+/// Waits until all ports have the filters. The bridge gets its programs first.
+fn wait_for_guard(node: &Space) -> Result {
+    let script = format!(
+        "for link in $(ls /sys/class/net/cbr0/brif); do
+        tc filter show dev $link egress | grep -q {FILTER} || exit 1; done"
+    );
     wait::until(wait::TIMEOUT, "the guard's filters", || {
-        sh(node, script).map(drop)
+        sh(node, &script).map(drop)
     })
 }
 

@@ -15,6 +15,9 @@ use crate::services::diagnosis::expect_output;
 
 pub fn disconnecting_ends_busy_connections() -> Result {
     let cluster = cluster("")?;
+    for member in &cluster.members {
+        member.close_open_pairs()?;
+    }
     let (mut all, member) = (Containers::default(), &cluster.members[1]);
     all.connect(member, "app", "front")?;
     all.connect(&cluster.members[2], "web", "front")?;

@@ -73,6 +73,7 @@ fn ingress_qdisc_is_left_to_other_plugins_that_need_it() {
 fn optional_keys_and_entries_are_written() {
     let config = Config {
         cluster_cidrs: networks(&["10.32.0.0/16"]),
+        disabled_guards: vec![node_api::Guard::MissingRules],
         fast_path: FastPath::Off,
         ingress_policy: Some(IngressPolicy::Isolated),
         prefer_ipv4: true,

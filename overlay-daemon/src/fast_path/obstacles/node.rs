@@ -7,7 +7,7 @@ use ipnetwork::IpNetwork;
 use netlink::{Link, sysctl};
 
 use super::ObstacleFinder;
-use crate::fast_path::obstacle::{Obstacle, count_programs};
+use crate::fast_path::obstacle::{Obstacle, programs};
 use crate::system::tcx::TcxHook;
 
 /// Lists the netlink sockets of this network namespace.
@@ -40,7 +40,7 @@ impl ObstacleFinder {
             return Err(Obstacle::Shaper);
         }
         for link in links {
-            if count_programs(link.index, &link.name, TcxHook::Ingress)? > 1 {
+            if programs(link.index, &link.name, TcxHook::Ingress)?.len() > 1 {
                 return Err(Obstacle::Program(link.name.clone()));
             }
         }

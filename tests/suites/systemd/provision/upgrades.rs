@@ -23,7 +23,7 @@ const DROP_IN: &str = "/etc/systemd/system/heddle.service.d/cut.conf";
 
 /// Fails if the guard `missing_rules` is left, which the previous release could not open.
 const NO_GUARD: &str =
-    r#"test -z "$(nft list tables | grep heddle_gate; tc qdisc show dev cbr0 | grep clsact)""#;
+    r#"test -z "$(nft list tables | grep heddle_gate; ip link show cbr0 | grep heddle-gate)""#;
 
 /// Drop-ins for heddle.service that make the service fail if its binary ends in "bad". Each is
 /// paired with the expected error. The first keeps the daemon from starting, and the second kills
