@@ -83,7 +83,7 @@ use node_api::Problem;
 use node_api::config::{Config, FastPath};
 use node_api::socket::networks::OPEN_PAIR_PATH;
 use node_api::status::{FastPathState, Status};
-use node_host::tables::OPEN_PAIRS_TABLE;
+use node_host::tables::{GWBRIDGE_TABLE, OPEN_PAIRS_TABLE};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -166,7 +166,7 @@ impl Feature for FastPathFeature {
     }
 
     fn tables(&self) -> &'static [Table] {
-        &[OPEN_PAIRS_TABLE]
+        &[OPEN_PAIRS_TABLE, GWBRIDGE_TABLE]
     }
 
     fn routes(&self) -> Router<State> {

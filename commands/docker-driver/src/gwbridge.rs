@@ -19,9 +19,9 @@ use std::net::IpAddr;
 use base::IpFamily;
 use ipnetwork::IpNetwork;
 use netlink::nft::{
-    Concatenation, DataMap, Element, Expr, Family, Handle, Hook, Key, KeyPart, Op, Table,
-    Transaction, Type, Value,
+    Concatenation, DataMap, Element, Expr, Handle, Hook, Key, KeyPart, Op, Transaction, Type, Value,
 };
+use node_host::tables::GWBRIDGE_TABLE as TABLE;
 use parking_lot::Mutex;
 
 use super::endpoint::Endpoint;
@@ -29,7 +29,6 @@ use super::error::Error;
 
 /// The network's name. Its link has the same name, unless an administrator created the network.
 pub const GWBRIDGE: &str = "docker_gwbridge";
-const TABLE: Table = Table::new(Family::Inet, "heddle_gwbridge");
 const GUARD: &str = "guard";
 const PROXY: &str = "proxy";
 const PROXY_SOURCE: &str = "proxy_source";

@@ -18,3 +18,5 @@ pub const FLOWS_TABLE: Table = Table::new(Family::Inet, "heddle_flows");
 pub const ENCRYPTION_TABLE: Table = Table::new(Family::Inet, "heddle_encryption");
 /// The table that lets connections of open pairs return to the slow path.
 pub const OPEN_PAIRS_TABLE: Table = Table::new(Family::Inet, "heddle_open_pairs");
+/// The Docker driver's table for `docker_gwbridge`. It leaves packets between containers alone.
+pub const GWBRIDGE_TABLE: Table = Table::new(Family::Inet, "heddle_gwbridge");

@@ -22,6 +22,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
+use itertools::Itertools;
+use lab::inspect::sh;
 use lab::{Need, Random, Result, wait};
 
 use self::flows::{Focus, PlannedFlow};
@@ -33,7 +35,8 @@ use crate::fast_path::traffic::{
     RoundTrips, TIMEOUT, ensure_no_redirects, has_obstacle, wait_for_no_shortcut_obstacle,
 };
 
-pub const NEEDS: [Need; 3] = [
+pub const NEEDS: [Need; 4] = [
+    Need::Program("conntrack"),
     Need::BridgeNetfilter,
     Need::Link("macvlan"),
     Need::Program("ethtool"),
@@ -120,7 +123,7 @@ fn compare(trial: &Trial, slow: &Testbed<'_>, fast: &Testbed<'_>, open: &Testbed
     // An earlier trial's translated connections would close the open pairs. A change to nftables makes
     // the daemon look again.
     let reset = "conntrack -F; nft add table ip again; nft delete table ip again";
-    lab::inspect::sh(open.member().node.space(), reset)?;
+    sh(open.member().node.space(), reset)?;
     open.member().wait_for("open pairs", |status| {
         status["fast_path"]["open_pairs"] == true
     })?;
@@ -155,9 +158,11 @@ fn compare(trial: &Trial, slow: &Testbed<'_>, fast: &Testbed<'_>, open: &Testbed
 /// Many shapes close the open pairs. No path is predicted, so only the logs can show a shape that
 /// wrongly leaves them open.
 fn compare_open_pairs(trial: &Trial, open: &Testbed<'_>, expected_logs: &[Vec<String>]) -> Result {
+    // A packet that enters the pod directly can overtake an unusual one on the slow path.
+    let sorted = |log: &[String]| log.iter().cloned().sorted().collect_vec();
     for (flow, expected) in trial.flows.iter().zip(expected_logs) {
         let log = Player::new(open, &trial.shape, flow, Offload::Unneeded).play();
-        log.and_then(|log| ensure_equal(&log, expected))
+        log.and_then(|log| ensure_equal(&sorted(&log), &sorted(expected)))
             .with_context(|| format!("with open pairs, {flow:?}"))?;
     }
     ensure_no_redirects(&open.member().node).context("with open pairs")?;
