@@ -208,7 +208,8 @@ impl Shape {
             self.chains.push(Chain::filter(
                 "inet",
                 "forward",
-                "ct state invalid drop".to_owned(),
+                // A host that has had open pairs lets truncated datagrams pass this rule.
+                "meta l4proto tcp ct state invalid drop".to_owned(),
             ));
         }
         if random.one_in(20) {
