@@ -191,6 +191,8 @@ pub fn restart_without_changes_writes_nothing() -> Result {
             .lines()
             .filter(|line| line.contains("heddle") || line.contains("176"))
             .filter(|line| !discovery.iter().any(|state| line.contains(state)))
+            // Each daemon records its own programs on the bridge.
+            .filter(|line| !line.contains("altname heddle-gate-"))
             .collect();
         ensure!(changes.is_empty(), "the kernel reported {changes:#?}");
         let nft_events = nft_events.log()?;
