@@ -36,7 +36,7 @@
 //!
 //! # Layout
 //!
-//! - `programs`: loads the programs; `links`: the thread that attaches them
+//! - `programs`: loads the programs; `links`: the thread that attaches them; `uplink`: finds the uplink
 //! - `leftovers`: removes what a killed daemon of release 0.7.0 has left
 //! - `lease`: the thread that grants the lease; `members`: the open pairs
 //! - `maps`, `member_maps`, `shortcut_maps`, `followed_ports`, `layout`: the data that the daemon
@@ -70,6 +70,7 @@ mod shared;
 mod shortcut;
 mod shortcut_maps;
 mod throttle;
+mod uplink;
 
 use std::net::IpAddr;
 use std::time::Duration;

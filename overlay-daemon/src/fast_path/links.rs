@@ -14,13 +14,14 @@ use std::time::{Duration, Instant};
 use netlink::tc::{self, FilterQdisc};
 use netlink::{Event, Handle, Link, Monitor};
 use node_api::config::Config;
-use node_api::names::{DEVICE, DEVICES, TUNNELS};
+use node_api::names::{DEVICES, TUNNELS};
 use node_api::tunnels::EncryptionMode;
 use tokio::sync::watch;
 use tracing::{debug, warn};
 
 use super::lease::LeaseInputs;
 use super::programs::{AttachedPrograms, Hook, LinkKind, Programs};
+use super::uplink::find_uplink;
 use super::{FastPathState, Publisher};
 use crate::system::pod_links::{ChangedLinks, PluginChain, leads_to_pod};
 use crate::system::poll::wait_readable;
@@ -346,13 +347,4 @@ fn kind_of(link: &Link, uplink: Option<u32>, bridge: Option<u32>) -> Option<Link
         return link.mac.is_some().then_some(LinkKind::Uplink);
     }
     leads_to_pod(link, bridge?).then_some(LinkKind::Pod)
-}
-
-/// The index of the link that has the first VXLAN device's local address.
-pub fn find_uplink(route: &mut Handle) -> netlink::Result<Option<u32>> {
-    let local = route.link(DEVICE)?.and_then(|device| device.vxlan?.local);
-    let mut addresses = route.addresses(None)?.into_iter();
-    Ok(addresses
-        .find(|address| Some(address.network.ip()) == local)
-        .map(|address| address.index))
 }

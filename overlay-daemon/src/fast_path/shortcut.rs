@@ -11,10 +11,10 @@ use netlink::conntrack::Tuple;
 use netlink::{Handle, Link, ethtool, sysctl};
 use node_api::names::DEVICES;
 
-use super::links::find_uplink;
 use super::obstacle::{Obstacle, programs};
 use super::queues::{self, Qdiscs};
 use super::shortcut_maps::ShortcutConfig;
+use super::uplink::find_uplink;
 use crate::system::tcx::TcxHook;
 
 /// The kinds of virtual links that carry a frame without looking at its IP headers. A network card
