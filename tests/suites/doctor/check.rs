@@ -14,6 +14,8 @@ use serde_json::Value;
 pub fn all_connections_are_tested_and_nothing_remains() -> Result {
     let cluster = Cluster::fixed("")?;
     let member = &cluster.members[0];
+    // Their table could appear between the snapshots.
+    member.close_open_pairs()?;
     // The first pod creates the bridge, which remains.
     let first = member.add_pod("first")?;
     let before = snapshot(member)?;

@@ -16,6 +16,7 @@ pub(super) const NODE_PORT: u16 = 30080;
 /// and a host outside of the cluster.
 pub fn services_are_encrypted() -> Result {
     let cluster = cluster("required")?;
+    cluster.members[0].close_open_pairs()?;
     let pods = cluster.pods()?;
     let node = cluster.members[0].node.space();
     let outside = cluster.fabric.space();

@@ -166,6 +166,10 @@ pub fn restart_without_changes_writes_nothing() -> Result {
     let mut cluster = Cluster::fixed("")?;
     cluster.pods()?;
     for member in &mut cluster.members {
+        member.wait_for("the table of open pairs", |status| {
+            let fast_path = &status["fast_path"];
+            fast_path["open_pairs"] == true || fast_path["problem"].is_string()
+        })?;
         // The end of duplicate address detection is an event too.
         wait_for_final_addresses(member.node.space())?;
         let before = Snapshot::of(member.node.space())?.without(&["/run/heddle"]);

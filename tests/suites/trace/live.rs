@@ -12,6 +12,7 @@ use super::{TIMEOUT, problem_hop, trace};
 /// packets does not evaluate.
 pub fn marked_packets_are_seen_up_to_their_loss() -> Result {
     let cluster = Cluster::fixed("")?;
+    cluster.members[0].close_open_pairs()?;
     let pods = cluster.pods()?;
     let member = &cluster.members[0];
     let beside = member.add_pod("beside")?;

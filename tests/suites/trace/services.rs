@@ -141,6 +141,7 @@ pub fn rules_of_every_proxy_mode_are_followed() -> Result {
 
 pub fn virtual_servers_of_ipvs_are_followed() -> Result {
     let cluster = Cluster::fixed("")?;
+    cluster.members[0].close_open_pairs()?;
     let pods = cluster.pods()?;
     let member = &cluster.members[0];
     for (family, service) in ["10.96.0.10", "fd96::10"].into_iter().enumerate() {

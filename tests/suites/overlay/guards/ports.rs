@@ -94,6 +94,7 @@ pub fn ports_of_pods_and_other_hosts_are_not_guarded() -> Result {
         ensure!(entries.contains("sport=5001 dport=8472"), "{entries}");
     }
 
+    first.close_open_pairs()?;
     // A Service with the port, and a published port whose clients have it as their source port.
     let backend = bind(pods[2].pod.space(), (pods[2].addresses[0], GOSSIP))?;
     add_service(first, "10.96.0.9:7946", backend.local_addr()?, "")?;
@@ -200,6 +201,7 @@ pub fn ports_are_protected_on_all_addresses_of_nodes() -> Result {
 pub fn virtual_servers_of_ipvs_reach_only_pods() -> Result {
     let cluster = Cluster::fixed("")?;
     let first = &cluster.members[0];
+    first.close_open_pairs()?;
     let pods = cluster.pods()?;
     let backend = bind(pods[2].pod.space(), (pods[2].addresses[0], VXLAN))?;
     let mut script =
