@@ -299,12 +299,14 @@ DAEMON_MAP(pairs, BPF_MAP_TYPE_HASH, 32768, __u64, __u8);
 // The targets of published ports. Conntrack must see their replies, to undo the translation.
 DAEMON_MAP(published, BPF_MAP_TYPE_HASH, 16384, struct endpoint, __u8);
 
+// Counts the packets that the lease lets us forward, in the order of `Forwarded` in member_maps.rs.
+enum { OPEN_PAIR, PAST_THE_BRIDGE };
 struct {
 	__uint(type, BPF_MAP_TYPE_PERCPU_ARRAY);
-	__uint(max_entries, 1);
+	__uint(max_entries, 2);
 	__type(key, __u32);
 	__type(value, __u64);
-} open_packets SEC(".maps");
+} forwarded SEC(".maps");
 
 struct packet {
 	struct frame frame;

@@ -77,13 +77,18 @@ static __always_inline int is_simple(struct __sk_buff *skb, struct packet *packe
 	return is_ordinary(packet) && packet->length <= mtu && packet->hop_limit > 1 && (!skb->mark || skb->mark == TAG) && !has_damaged_header(packet);
 }
 
-// Counts a packet that we forward. It needs no rule, and so no tag of the gate.
+static __always_inline void count_forwarded(__u32 kind)
+{
+	__u64 *packets = bpf_map_lookup_elem(&forwarded, &kind);
+	if (packets)
+		++*packets;
+}
+
+// An open pair's packet needs no rule, and so no tag of the gate.
 static __always_inline void take_over(struct __sk_buff *skb)
 {
 	skb->mark = 0;
-	__u64 *packets = bpf_map_lookup_elem(&open_packets, &first);
-	if (packets)
-		++*packets;
+	count_forwarded(OPEN_PAIR);
 }
 
 // Hands the frame to the pod in `scratch->destination`.
@@ -177,5 +182,6 @@ static __always_inline int pass_bridge(struct __sk_buff *skb, struct scratch *sc
 {
 	if (scratch->now >= lease.bridge_until || is_tagged(skb) || !is_ordinary(&scratch->packet) || !is_for_gateway(&scratch->packet) || !is_honest(skb, scratch))
 		return TC_ACT_UNSPEC;
+	count_forwarded(PAST_THE_BRIDGE);
 	return bpf_redirect(lease.bridge, BPF_F_INGRESS);
 }

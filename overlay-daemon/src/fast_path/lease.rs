@@ -29,7 +29,7 @@ use parking_lot::Mutex;
 use self::open_pairs::OpenPairs;
 use self::pods::Pods;
 use super::Publisher;
-use super::member_maps::Lease;
+use super::member_maps::{Forwarded, Lease};
 use super::members::SharedMembers;
 use super::obstacle::Obstacle;
 use super::obstacles::ObstacleFinder;
@@ -212,7 +212,12 @@ impl Leases {
         members.grant(lease, revocations);
         self.publisher.update(|state| {
             state.open_pairs = members.has_open_pairs();
-            state.open_packets = members.open_packets().unwrap_or(state.open_packets);
+            for (kind, packets) in [
+                (Forwarded::OpenPair, &mut state.open_packets),
+                (Forwarded::PastTheBridge, &mut state.packets_past_the_bridge),
+            ] {
+                *packets = members.packets(kind).unwrap_or(*packets);
+            }
         });
     }
 }

@@ -35,6 +35,13 @@ pub struct LocalPod {
     pub published: Vec<Port>,
 }
 
+/// The kinds of packets that the lease lets the programs forward.
+#[derive(Clone, Copy)]
+pub enum Forwarded {
+    OpenPair,
+    PastTheBridge,
+}
+
 /// The route to a peer's subnet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hop {
@@ -78,7 +85,7 @@ impl MemberMaps {
             hops: take("hops")?.try_into()?,
             pairs: take("pairs")?.try_into()?,
             published: take("published")?.try_into()?,
-            packets: take("open_packets")?.try_into()?,
+            packets: take("forwarded")?.try_into()?,
         })
     }
 
@@ -156,9 +163,8 @@ impl MemberMaps {
         set(&mut self.published, key, is_published.then_some(0))
     }
 
-    /// The number of packets of open pairs that the programs have forwarded.
-    pub fn packets(&self) -> Result<u64, MapError> {
-        Ok(self.packets.get(&0, NO_FLAGS)?.iter().sum())
+    pub fn packets(&self, kind: Forwarded) -> Result<u64, MapError> {
+        Ok(self.packets.get(&(kind as u32), NO_FLAGS)?.iter().sum())
     }
 }
 

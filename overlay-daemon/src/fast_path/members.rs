@@ -13,7 +13,7 @@ use node_api::error_chain;
 use parking_lot::{Mutex, MutexGuard};
 use policy::isolation::{Class, DEFAULT_CLASS, PairChanges};
 
-use super::member_maps::{Hop, Lease, LocalPod, MemberMaps, Port};
+use super::member_maps::{Forwarded, Hop, Lease, LocalPod, MemberMaps, Port};
 use super::obstacle::Obstacle;
 use crate::system::waker::Waker;
 
@@ -161,8 +161,8 @@ impl Members {
         self.lease.has_open_pairs
     }
 
-    pub fn open_packets(&self) -> Option<u64> {
-        self.kernel.as_ref()?.0.packets().ok()
+    pub fn packets(&self, kind: Forwarded) -> Option<u64> {
+        self.kernel.as_ref()?.0.packets(kind).ok()
     }
 
     /// Whether the programs forward packets between these addresses while they have the lease.

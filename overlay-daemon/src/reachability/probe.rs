@@ -30,6 +30,7 @@ use ipnetwork::IpNetwork;
 use node_api::channel::probe::{self, headers, payload};
 use node_api::channel::{HEADER_LENGTH, Kind};
 use node_api::config::{Config, MembershipKind};
+use node_api::status::FastPathState;
 use rand::TryRng;
 use rand::rngs::SysRng;
 use tokio::sync::{oneshot, watch};
@@ -92,6 +93,7 @@ pub(super) async fn run(config: Config, state: State) -> Infallible {
     channel.opened().await;
     let mut requests = state.open_queue::<MeasureMtus>(MAX_QUEUED_REQUESTS);
     let mut membership = state.watch::<Membership>();
+    let fast_path = state.watch::<Option<FastPathState>>();
     let has_gossip = config.membership == MembershipKind::Gossip;
     let mut prober = Prober {
         bridge: Bridge::new(&config.bridge),
@@ -126,7 +128,7 @@ pub(super) async fn run(config: Config, state: State) -> Infallible {
             }
             _ = interval.tick() => {
                 prober.budget = MAX_PROBES_PER_SECOND;
-                prober.note_traffic();
+                prober.note_traffic(fast_path.borrow().as_ref());
                 prober.update(|table| table.test_pathless_peer(Instant::now()));
                 prober.send_probes().await;
             }
@@ -271,8 +273,8 @@ impl Prober {
     }
 
     /// Records the time if the pods have sent packets, which makes the MTU tests more frequent.
-    fn note_traffic(&mut self) {
-        let has_sent = self.bridge.poll_traffic();
+    fn note_traffic(&mut self, fast_path: Option<&FastPathState>) {
+        let has_sent = self.bridge.poll_traffic(fast_path);
         if has_sent {
             self.update(|table| table.last_traffic = Some(Instant::now()));
         }

@@ -64,6 +64,9 @@ pub struct FastPathState {
     /// The number of these packets since the daemon started. They are not part of `packets`.
     #[serde(default)]
     pub open_packets: u64,
+    /// The number of frames that have skipped only the bridge since the daemon started.
+    #[serde(default)]
+    pub packets_past_the_bridge: u64,
     /// Why `open_pairs` is false on a host with containers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub open_pairs_obstacle: Option<String>,

@@ -5,6 +5,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
+use node_api::status::FastPathState;
 use tracing::debug;
 
 /// Less than one large packet, and more than the neighbour discovery of an idle pod.
@@ -14,6 +15,7 @@ const THRESHOLD_BYTES: u64 = 1200;
 pub(super) struct Bridge {
     directory: PathBuf,
     received_bytes: u64,
+    bypassing_packets: u64,
 }
 
 impl Bridge {
@@ -21,16 +23,20 @@ impl Bridge {
         Self {
             directory: format!("/sys/class/net/{name}").into(),
             received_bytes: 0,
+            bypassing_packets: 0,
         }
     }
 
-    /// Returns whether pods have sent traffic since this last returned true. Even fast-path
-    /// connections cross the bridge once a second.
-    pub(super) fn poll_traffic(&mut self) -> bool {
+    /// Returns whether pods have sent traffic since this last returned true. The bridge does not
+    /// count the packets that the fast path's lease covers.
+    pub(super) fn poll_traffic(&mut self, fast_path: Option<&FastPathState>) -> bool {
         let bytes = self.read("statistics/rx_bytes").unwrap_or(0);
-        let has_sent = self.received_bytes.abs_diff(bytes) >= THRESHOLD_BYTES;
+        let packets = fast_path.map_or(0, |it| it.open_packets + it.packets_past_the_bridge);
+        let has_sent = self.received_bytes.abs_diff(bytes) >= THRESHOLD_BYTES
+            || packets != self.bypassing_packets;
         if has_sent {
             self.received_bytes = bytes;
+            self.bypassing_packets = packets;
         }
         has_sent
     }
@@ -53,5 +59,22 @@ impl Bridge {
                 None
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn packets_that_bypass_the_bridge_are_traffic() {
+        let mut bridge = Bridge::new("missing");
+        let mut state = FastPathState::default();
+        assert!(!bridge.poll_traffic(Some(&state)));
+        state.open_packets += 1;
+        assert!(bridge.poll_traffic(Some(&state)));
+        assert!(!bridge.poll_traffic(Some(&state)));
+        state.packets_past_the_bridge += 1;
+        assert!(bridge.poll_traffic(Some(&state)));
     }
 }
