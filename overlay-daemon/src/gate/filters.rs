@@ -30,6 +30,8 @@ pub struct Filters {
     /// The bridge and the pods' ports, by index.
     links: BTreeMap<u32, KnownLink>,
     changed: ChangedLinks,
+    /// Whether the bridge has lost the programs, as by `heddle cleanup --guard` before a downgrade.
+    were_removed: bool,
 }
 
 struct KnownLink {
@@ -50,6 +52,7 @@ impl Filters {
             route: Handle::new()?,
             links: BTreeMap::new(),
             changed: ChangedLinks::All,
+            were_removed: false,
         })
     }
 
@@ -73,6 +76,8 @@ impl Filters {
             .unwrap_or_default();
         let own = [&recorded[..], &current].concat();
         let bridge = bridge.map(|bridge| bridge.index);
+        self.were_removed |=
+            recorded.is_empty() && bridge.is_some_and(|it| self.links.contains_key(&it));
         self.read_links(&changed, bridge, &own, now)?;
         if let Some(bridge) = bridge {
             let unrecorded = current.iter().filter(|id| !recorded.contains(id));
@@ -141,6 +146,15 @@ impl Filters {
         self.links.clear();
         self.changed = ChangedLinks::All;
         remove(&mut self.route, &self.bridge_name).map(drop)
+    }
+
+    /// Completes a removal that this daemon has undone. An upgrade keeps the queueing discipline,
+    /// whose deletion costs packets.
+    pub fn finish_downgrade(&mut self) -> Result<(), Error> {
+        if self.were_removed {
+            remove_qdisc(&mut self.route, &self.bridge_name)?;
+        }
+        Ok(())
     }
 
     /// Reads the changed links, and makes those that need the filters due.

@@ -20,6 +20,10 @@ pub const NOTHING: Wanted<'static> = [None; 2];
 
 /// Attaches the wanted programs with tcx, and detaches the other ones in `own`.
 pub fn set_tcx(link: u32, wanted: Wanted<'_>, own: &[u32]) -> Result<(), Error> {
+    // Where eBPF is forbidden, even the query fails.
+    if own.is_empty() && wanted.iter().all(Option::is_none) {
+        return Ok(());
+    }
     for (hook, wanted) in [TcxHook::Ingress, TcxHook::Egress].into_iter().zip(wanted) {
         let attached = tcx::program_ids(link, hook)?;
         if let Some(program) = wanted.filter(|program| !attached.contains(&program.id)) {

@@ -301,7 +301,7 @@ impl Keeper {
     fn leave(&mut self, exit: Exit) {
         let is_replaced = env::current_exe().ok() != self.executable;
         if (is_replaced || (exit == Exit::Stop && self.is_on_kubernetes))
-            && let Err(error) = self.remove()
+            && let Err(error) = self.remove().and_then(|()| self.filters.finish_downgrade())
         {
             warn!(%error, "cannot remove the guard missing_rules");
         }

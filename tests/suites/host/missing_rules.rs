@@ -229,7 +229,17 @@ pub fn disabled_guard_is_removed() -> Result {
     assert!(!has_guard(&node)?);
     member.stop(false)?;
     sh(&node, FLUSH)?;
-    ping(&node, pod.addresses[0]).map(drop)
+    ping(&node, pod.addresses[0])?;
+    // A user namespace forbids eBPF, as in an unprivileged LXC container.
+    let removal = format!(
+        "ip link add cbr0 type bridge && {} cleanup --guard",
+        lab::overlay::PROGRAM
+    );
+    sh(
+        &node,
+        &format!("unshare --map-root-user --net sh -c '{removal}'"),
+    )
+    .map(drop)
 }
 
 /// The guard exists only while a policy selects a local pod, and the daemon runs or has crashed.
