@@ -10,7 +10,7 @@ pub use crate::core::Cleanup;
 pub use crate::daemon::cleanup::{CleanupError, check_cleanup, cleanup};
 pub use crate::daemon::free_ports::{check_ports, check_tunnel_port};
 pub use crate::daemon::reload::check_change_offline;
-pub use crate::dns::keep_sockets;
+pub use crate::dns::{keep_sockets, remove_idle_dns_link};
 pub use crate::gate::{GateError, remove_gate};
 pub use crate::join::{
     Admission, AdmittedAs, CLUSTER_KEYS, Introduction, InvalidToken, Token, TunnelNeed,

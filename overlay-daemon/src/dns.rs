@@ -2,7 +2,7 @@
 //!
 //! - `event_loop`, `host`, `sockets`, `redirect`: make the server reachable on port 53 of the
 //!   gateway addresses
-//! - `resolved`: lets the host resolve container names through the server
+//! - `resolved`, `idle_link`: let the host resolve container names through the server
 //! - `store`, `keeper`: keep the sockets open between daemons, so a restart only delays responses
 //! - `server`, `stream`, `limit`, `counters`: accept, limit and count client queries
 //! - `resolver`, `message`, `zone`, `host_files`, `forward`: produce the response to a query
@@ -26,6 +26,7 @@ mod forward;
 pub mod fuzzing;
 mod host;
 mod host_files;
+mod idle_link;
 mod keeper;
 mod limit;
 mod message;
@@ -41,6 +42,7 @@ mod stream;
 mod tests;
 mod zone;
 
+use std::env;
 use std::sync::Arc;
 
 use netlink::nft::Table;
@@ -55,6 +57,7 @@ use tracing::debug;
 use self::counters::QueryCounters;
 use self::event_loop::{EventLoop, ServerFailure};
 use self::host::LinuxHost;
+pub use self::idle_link::remove as remove_idle_dns_link;
 use self::keeper::Keeper;
 pub use self::keeper::keep_sockets;
 use self::resolved::ResolvedRegistration;
@@ -78,7 +81,7 @@ impl Feature for Dns {
         let (mut store, listeners) = SocketStore::open(config.run_dir.clone());
         if !config.names {
             if let Err(error) = withdraw(&config) {
-                debug!(%error, "cannot delete the nftables table for DNS");
+                debug!(%error, "cannot delete the nftables table or the link for DNS");
             }
             if !listeners.is_empty() {
                 store.replace(&[]);
@@ -108,6 +111,15 @@ impl Feature for Dns {
             listeners,
         };
         context.track::<ServerFailure>();
+        // The next daemon may be of a release that would never remove the link.
+        let executable = env::current_exe().ok();
+        context.at_exit(async move {
+            if env::current_exe().ok() != executable
+                && let Err(error) = idle_link::remove()
+            {
+                debug!(%error, "cannot delete the link for systemd-resolved");
+            }
+        });
         // A query received before the daemon handles SIGTERM could be lost. The thread therefore
         // waits for a signal from a task, since tasks only run once all features have started. The
         // channel fails only if the daemon is already exiting.
@@ -177,5 +189,6 @@ fn withdraw(config: &Config) -> netlink::Result<bool> {
     if existed {
         resolved::revert(&config.bridge);
     }
+    idle_link::remove()?;
     Ok(existed)
 }

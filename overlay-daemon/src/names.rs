@@ -68,7 +68,7 @@ use crate::peers::Channel;
 const ABOUT: About = About::new("names");
 
 produces!(NamesFeature: Directory, Counters, OwnReport, RefusedRecords, own::OwnTable, own::NameCommand);
-produces!(NamesFeature: outputs::LocalResidents, outputs::LocalLookups, outputs::Acknowledged, outputs::Refresh, VolumesFile);
+produces!(NamesFeature: outputs::LocalResidents, outputs::LocalLookups, outputs::Unnamed, outputs::Acknowledged, outputs::Refresh, VolumesFile);
 
 /// The entry point. Its output is the [`Directory`], which is loaded from disk before any task
 /// runs.

@@ -9,7 +9,7 @@
 //! - `table`: `inet heddle_networks` filters routed packets by their addresses.
 //! - `segment`: `bridge heddle_networks` filters the frames between the ports of the bridge.
 //!
-//! The calls to the real kernel are in `host`.
+//! Both use `port_sets`. The calls to the real kernel are in `host`.
 //!
 //! # Terms
 //! In addition to the terms of [`crate::names`]:
@@ -28,6 +28,7 @@ mod ledger;
 mod limits;
 mod listing;
 mod peer_file;
+mod port_sets;
 mod routes;
 mod segment;
 mod table;
@@ -37,9 +38,11 @@ mod tests;
 use axum::Router;
 use cni::admission;
 use cni_plugins::disconnection;
+use itertools::Itertools;
 use netlink::nft::Table;
-use node_api::Problem;
 use node_api::config::Config;
+use node_api::status::{About, Status, Warning};
+use node_api::{Problem, Severity};
 use node_host::tables::NETWORKS_TABLE;
 use policy::isolation::PairChanges;
 
@@ -47,8 +50,10 @@ pub use self::event_loop::NetworkRules;
 use self::event_loop::{EventLoop, NetworkRequest, RulesProblem};
 use self::host::{Host, LinuxHost};
 pub use self::segment::TABLE as SEGMENT_TABLE;
+use self::segment::flows::{MAX_FLOWS, TIMEOUT, read_overflows};
 use crate::core::conditions::{Conditions, Impact};
 use crate::core::{Cleanup, Context, Error, Feature, State, produces};
+use crate::names::outputs::LocalResidents;
 use crate::nft::delete_table;
 
 produces!(NetworksFeature: NetworkRequest, RulesProblem, NetworkRules);
@@ -91,6 +96,28 @@ impl Feature for NetworksFeature {
             Impact::NoNewPods,
             state.watch::<RulesProblem>().borrow().0.clone(),
         );
+    }
+
+    fn status(&self, state: &State, status: &mut Status) {
+        let local = state.watch::<LocalResidents>();
+        if local.borrow().0.as_ref().is_none_or(|it| it.is_empty()) {
+            return;
+        }
+        // A kernel that cannot list the table cannot have written it, which is reported above.
+        let servers = read_overflows(segment::TABLE).unwrap_or_default();
+        if !servers.is_empty() {
+            let text = format!(
+                "a network has had more than {MAX_FLOWS} UDP flows within {} seconds on this host, so replies from {} to new flows are dropped",
+                TIMEOUT.as_secs(),
+                servers.iter().join(", ")
+            );
+            let remedy =
+                "let the clients reuse their sockets, or use a network without a port list";
+            let about = About::new("networks");
+            status
+                .warnings
+                .push(Warning::new(about, Severity::Warning, text, remedy));
+        }
     }
 
     fn routes(&self) -> Router<State> {

@@ -67,7 +67,7 @@ impl Plugin for Bridge {
         let daemon = disconnection.as_ref().ok().copied().flatten();
         ipam::del_with(call, || detach(call).and(disconnection.map(drop)))?;
         if let Some(socket) = daemon {
-            disconnection::await_rules(socket);
+            cni::admission::await_rules(socket);
         }
         Ok(())
     }

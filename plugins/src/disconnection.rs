@@ -10,7 +10,6 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use cni::admission::{self, Admission};
 use cni::network_residents::{self, HOSTS, NetworkResidents};
 use cni::networks::{DEFAULT, Networks};
 use cni::{Call, Result, daemon, identity};
@@ -20,7 +19,7 @@ use netlink::nft::{
     Concatenation, Element, Expr, Family, Hook, IpFamily, Key, KeyPart, Op, Table, Transaction,
     Type,
 };
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::shared::error::{io_error, kernel};
 use crate::shared::rules;
@@ -29,8 +28,6 @@ pub const TABLE: Table = Table::new(Family::Bridge, "heddle_disconnected");
 const BASE_CHAIN: &str = "prerouting";
 /// How long to wait for the daemon's response before treating it as stopped.
 const PATIENCE: Duration = Duration::from_millis(200);
-/// How long to wait for its rules.
-const RULES_PATIENCE: Duration = Duration::from_secs(5);
 
 /// The destinations that a container may not reach after it leaves a network.
 #[derive(Debug, PartialEq)]
@@ -57,16 +54,6 @@ pub(crate) fn prepare(call: &Call) -> Result<Option<&Path>> {
         return Ok(Some(socket));
     }
     block_former_network(call, &socket.with_file_name("")).map(|()| None)
-}
-
-/// Waits until the daemon's rules reflect the released leases.
-pub(crate) fn await_rules(socket: &Path) {
-    let nothing = Admission {
-        addresses: Vec::new(),
-        networks: Networks::default(),
-    };
-    // A daemon that has just stopped updates its rules when it starts.
-    let _ = daemon::post(socket, admission::PATH, &json!(nothing), RULES_PATIENCE);
 }
 
 /// Does nothing if the container has no other attachments.

@@ -36,7 +36,7 @@ impl Release {
 
     /// The start of a command that runs one of its programs. Another client on the `PATH` may not
     /// support the API of Debian's dockerd.
-    fn prefix(self) -> &'static str {
+    pub fn prefix(self) -> &'static str {
         match self {
             Self::Debians => "env PATH=/usr/sbin:/usr/bin:/sbin:/bin",
             Self::Current => Self::CURRENT,

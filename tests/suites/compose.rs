@@ -9,11 +9,12 @@ mod kill_switch;
 mod programs;
 mod project;
 mod site;
+mod teams;
 mod upgrade;
 
 use lab::docker::{self, Release};
 use lab::releases::PREVIOUS;
-use lab::{Case, Need, cases, overlay};
+use lab::{Case, Need, cases, overlay, resolved};
 
 pub fn cases() -> Vec<Case> {
     let programs = [Release::NEED, Need::Program("docker-compose")];
@@ -35,6 +36,10 @@ pub fn cases() -> Vec<Case> {
         upgrade::previous_ports_survive_upgrade_and_return: [Need::Release(PREVIOUS)],
         upgrade::restored_container_with_three_networks_restarts,
         programs::nginx_follows_its_upstreams_on_other_hosts: [Need::Program("nginx")],
+        programs::nginx_on_the_host_serves_previews: resolved::NEEDS.into_iter().chain([Need::Program("nginx")]),
+        teams::second_empty_database_is_refused,
+        teams::port_list_changes_while_containers_run,
+        teams::services_move_from_swarm_without_a_restart,
         programs::traefik_finds_the_port: [Need::Program("traefik")],
         programs::postgresql_admits_clients_by_name: [Need::Program(programs::POSTGRES)],
     ]

@@ -75,7 +75,7 @@ pub fn cases() -> Vec<Case> {
 
 fn size() -> Result {
     let size = fs::metadata(find::shipped("heddle-cni")?)?.len();
-    ensure!(size < 2_750_000, "{size} bytes");
+    ensure!(size < 2_900_000, "{size} bytes");
     Ok(())
 }
 

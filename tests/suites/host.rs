@@ -44,7 +44,7 @@ pub fn cases() -> Vec<Case> {
         neighbours::source_nat_of_the_administrator_wins,
         neighbours::only_queries_of_docker_are_redirected,
         neighbours::routing_rule_of_a_vpn_does_not_take_the_cluster,
-        neighbours::resolved_learns_the_zone_with_the_first_container: resolved::NEEDS,
+        neighbours::resolved_knows_the_zone_with_and_without_containers: resolved::NEEDS,
         access::outsiders_reach_only_published_ports,
         access::boundary_holds_without_masquerading,
         access::only_listed_networks_reach_containers,

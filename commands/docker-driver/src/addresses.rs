@@ -3,13 +3,15 @@
 //!
 //! Since version 29, Docker names the container in its address request. Older versions pass only a
 //! MAC, which identifies the container only if the user has chosen that MAC. In the remaining
-//! cases, [`starting`](crate::starting) asks Docker's API. The API doesn't respond at boot, so the
-//! driver then guesses the container, and corrects the stored data once it learns the name.
+//! cases, [`starting`](crate::starting) asks Docker's API, which doesn't respond at boot. If several
+//! containers could be behind a request, it gets an address that nobody had: a client with an old
+//! address must reach the same container or none.
 //!
 //! # Terms
 //! - A *holder* is a key that identifies a container by its networks and its name.
 //! - A *record* contains a holder's previous addresses. `host-local` stores the records.
 //! - A *slot* contains previous addresses that an older driver stored without a container name.
+//!   Nobody claims them, so they are handed out after the unused ones.
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -20,7 +22,7 @@ use netlink::Mac;
 
 use super::endpoint::Endpoint;
 use super::pools::Slot;
-use super::protocol::PoolId;
+use super::protocol::AddressRequest;
 
 const RUNTIME: &str = "docker";
 
@@ -28,44 +30,31 @@ const RUNTIME: &str = "docker";
 /// not leased.
 #[derive(Debug, Default)]
 pub struct Vacancies {
-    /// The records of known containers, each with the container's name; most recently used first.
+    /// Each record with its container's name; most recently used first.
     named: Vec<(String, Record)>,
-    /// The holder of the pool's first free slot. That slot is used if no record in `named` matches.
-    slot: Option<String>,
-}
-
-/// What is known about the container that a new endpoint belongs to. This determines whose previous
-/// addresses the endpoint gets.
-#[derive(Debug)]
-pub enum Claim {
-    Certain(String),
-    /// The container is one of those named here, or any container if `None`. The endpoint gets the
-    /// most recently used matching record in [`Vacancies`].
-    Among(Option<Vec<String>>),
+    /// The containers with a record in this network, vacant or not.
+    known: HashSet<String>,
 }
 
 impl Vacancies {
-    /// Collects the records of `pool` that contain no `leased` address. `networks` is `None` if the
-    /// pool's network is unknown.
-    pub fn new(
-        memory: &Memory,
-        pool: PoolId,
-        networks: Option<&Networks>,
-        leased: &HashSet<IpAddr>,
-    ) -> Self {
-        let is_free = |record: &&Record| !record.addresses.iter().any(|it| leased.contains(it));
-        let free = memory.records().iter().filter(is_free);
-        let prefix = networks.map(|networks| holder(networks, ""));
-        let named = free.clone().rev().filter_map(|record| {
-            let name = record.holder.strip_prefix(prefix.as_ref()?)?;
-            Some((name.to_owned(), record.clone()))
-        });
-        let slots = slot_holder(&pool.to_string(), "");
-        let mut holders = free.map(|record| &record.holder);
-        Self {
-            named: named.collect(),
-            slot: holders.find(|it| it.starts_with(&slots)).cloned(),
+    pub fn new(memory: &Memory, networks: &Networks, leased: &HashSet<IpAddr>) -> Self {
+        let prefix = holder(networks, "");
+        let mut vacancies = Self::default();
+        for record in memory.records().iter().rev() {
+            let Some(name) = record.holder.strip_prefix(&prefix) else {
+                continue;
+            };
+            vacancies.known.insert(name.to_owned());
+            if !record.addresses.iter().any(|it| leased.contains(it)) {
+                vacancies.named.push((name.to_owned(), record.clone()));
+            }
         }
+        vacancies
+    }
+
+    /// Whether this container has had dynamic addresses in the network.
+    pub fn knows(&self, name: &str) -> bool {
+        self.known.contains(name)
     }
 
     /// The holder of the record with this MAC.
@@ -75,25 +64,16 @@ impl Vacancies {
         found.map(|(_, record)| record.holder.clone())
     }
 
-    /// The names and records of the containers that could be behind a request whose MAC matches no
-    /// record, most recently used first. Containers with a user-chosen MAC are left out, because
-    /// their MAC would have matched.
-    pub fn candidates(&self) -> impl Iterator<Item = (&str, &Record)> {
-        let named = self.named.iter().filter(|(_, it)| !it.is_mac_fixed);
-        named.map(|(name, record)| (name.as_str(), record))
-    }
-
-    /// Chooses the holder whose previous addresses the endpoint gets. Returns `None` if the
-    /// endpoint should get new addresses.
-    pub fn grant(&self, claim: &Claim) -> Option<String> {
-        let names = match claim {
-            Claim::Certain(holder) => return Some(holder.clone()),
-            Claim::Among(names) => names.as_ref(),
+    /// The containers that could be behind a request whose MAC matches no record, most recently used
+    /// first. Containers with a user-chosen MAC are left out, because their MAC would have matched.
+    /// A record has no address in the family of a static one.
+    pub fn candidates(&self, request: &AddressRequest) -> Vec<String> {
+        let in_family = |address: &IpAddr| address.is_ipv4() == request.pool.cidr.is_ipv4();
+        let fits = |it: &Record| {
+            !it.is_mac_fixed && it.addresses.iter().any(in_family) == request.address.is_none()
         };
-        let is_meant = |name: &str| names.is_none_or(|names| names.iter().any(|it| it == name));
-        let found = self.candidates().find(|(name, _)| is_meant(name));
-        let holder = found.map(|(_, record)| &record.holder);
-        holder.or(self.slot.as_ref()).cloned()
+        let named = self.named.iter().filter(|(_, record)| fits(record));
+        named.map(|(name, _)| name.clone()).collect()
     }
 }
 
@@ -101,8 +81,17 @@ pub fn holder(networks: &Networks, name: &str) -> String {
     ipam::holder(RUNTIME, networks, name)
 }
 
-/// The record of an endpoint; `None` until the name of its container is known.
-pub fn record(endpoint: &Endpoint) -> Option<Record> {
+/// The records of an endpoint's dynamic and static addresses.
+pub fn records(endpoint: &Endpoint) -> impl Iterator<Item = Record> {
+    let fixed = endpoint
+        .requested()
+        .into_iter()
+        .map(Record::of_static_address);
+    dynamic_record(endpoint).into_iter().chain(fixed)
+}
+
+/// `None` until the name of the endpoint's container is known.
+fn dynamic_record(endpoint: &Endpoint) -> Option<Record> {
     let description = endpoint.details.description.as_ref();
     let requested = endpoint.requested();
     let dynamic = endpoint.leased().filter(|it| !requested.contains(it));
@@ -115,15 +104,11 @@ pub fn record(endpoint: &Endpoint) -> Option<Record> {
     })
 }
 
-/// Converts a pool's slot to a record, which is kept until a container takes over its addresses.
+/// Converts a pool's slot to a record.
 pub fn slot_record(pool: &str, slot: Slot) -> Option<Record> {
     Some(Record {
-        holder: slot_holder(pool, &slot.first()?.to_string()),
+        holder: format!("{RUNTIME}-pool/{pool}/{}", slot.first()?),
         addresses: slot,
         ..Record::default()
     })
-}
-
-fn slot_holder(pool: &str, address: &str) -> String {
-    format!("{RUNTIME}-pool/{pool}/{address}")
 }

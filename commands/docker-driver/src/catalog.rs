@@ -1,5 +1,7 @@
 //! Maps Docker's network ids to cluster networks. Docker doesn't pass network names to drivers, and
 //! its API doesn't respond while it starts containers at boot, so we store the first answer.
+//!
+//! Docker cannot change a network's options, so a changed port list exists only here.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -58,6 +60,17 @@ impl Catalog {
         Ok(networks)
     }
 
+    /// Replaces a network's definition, for the containers that start from now on.
+    pub async fn replace(&self, id: String, networks: Networks) -> Result<(), Error> {
+        let mut known = self.known.lock().await;
+        let mut changed = known.networks.clone();
+        changed.insert(id, networks);
+        let written = self.write(changed.clone()).await;
+        written.map_err(Error::io(format!("write {}", self.path.display())))?;
+        known.networks = changed;
+        Ok(())
+    }
+
     /// Like [`Catalog::get`], but never asks Docker.
     pub async fn known(&self, id: &str) -> Option<Networks> {
         self.known.lock().await.networks.get(id).cloned()
@@ -78,11 +91,13 @@ impl Catalog {
         }
     }
 
-    async fn store(&self, known: &mut CatalogState) {
-        let networks = known.networks.clone();
+    async fn write(&self, networks: BTreeMap<String, Networks>) -> io::Result<()> {
         let path = self.path.clone();
-        let task = spawn_blocking(move || stored::store(&path, &networks, Durability::Fsync));
-        let written = task.await.map_err(io::Error::from).flatten();
+        spawn_blocking(move || stored::store(&path, &networks, Durability::Fsync)).await?
+    }
+
+    async fn store(&self, known: &mut CatalogState) {
+        let written = self.write(known.networks.clone()).await;
         if let Err(error) = &written
             && !known.has_write_failed
         {

@@ -6,6 +6,7 @@ use std::ops::Not;
 use std::path::PathBuf;
 
 use base::IpFamily;
+use cni::identity::DOCKER_ID_PREFIX;
 use cni::networks::Networks;
 use cni::runtime::{Conflist, Runtime, RuntimeConf};
 use cni::{AddResult, Attachment, IpConfig};
@@ -26,8 +27,6 @@ const NAME_ARG: &str = "K8S_POD_NAME";
 /// The argument that requests addresses.
 const ADDRESS_ARG: &str = "IP";
 const MAC_ARG: &str = "MAC";
-/// Prefix of every endpoint's CNI container id.
-pub const ID_PREFIX: &str = "docker-";
 
 /// A container's CNI attachment. It's identified by its MAC, the only value that Docker passes in
 /// both address requests and in CreateEndpoint.
@@ -136,7 +135,7 @@ impl Endpoint {
     /// Reads all endpoints of this node.
     pub fn all(runtime: &Runtime, network: &str) -> Vec<Self> {
         let mut cached = runtime.results(network);
-        cached.retain(|(conf, _)| conf.attachment.container_id.starts_with(ID_PREFIX));
+        cached.retain(|(conf, _)| conf.attachment.container_id.starts_with(DOCKER_ID_PREFIX));
         let endpoints = cached.into_iter().map(|(conf, result)| {
             let details = Details::stored_in(&conf);
             Self {
@@ -312,7 +311,7 @@ impl Endpoint {
     /// The container end's name until Docker renames it. It's 15 bytes long, the kernel's limit.
     pub fn link_name(&self) -> String {
         let id = &self.conf.attachment.container_id;
-        id.replacen(ID_PREFIX, "dkr", 1)
+        id.replacen(DOCKER_ID_PREFIX, "dkr", 1)
     }
 
     /// The name of the container, once it is known.
@@ -330,7 +329,7 @@ impl Endpoint {
 
 fn attachment(mac: Mac) -> Attachment {
     Attachment {
-        container_id: format!("{ID_PREFIX}{}", mac.to_string().replace(':', "")),
+        container_id: format!("{DOCKER_ID_PREFIX}{}", mac.to_string().replace(':', "")),
         ifname: "eth0".to_owned(),
     }
 }

@@ -26,6 +26,8 @@ pub enum Error {
     Decode(#[from] serde_json::Error),
     #[error("Docker: {0}")]
     Docker(String),
+    #[error("the driver has not stored the list (`journalctl -u heddle-docker` says why)")]
+    UnchangedPorts,
     #[error("Docker has no network \"heddle\" yet: see `journalctl -u heddle-docker`")]
     NoNetwork,
     #[error(
@@ -75,6 +77,14 @@ pub enum Error {
         "this node has only an IPv6 subnet: install Docker 28 or later, or add an IPv4 range to \"cluster_cidrs\""
     )]
     NeedsIpv4,
+    #[error(
+        "service {service:?} already runs on {node}, and this would start a second copy with an empty volume: remove the container {container} here, and start the other services with `docker compose up --no-deps`; for an intended copy, set another `container_name` on each host"
+    )]
+    SecondCopy {
+        service: String,
+        container: String,
+        node: String,
+    },
     #[error("another container has the MAC address {0}: change `--mac-address`")]
     MacInUse(Mac),
     /// The driver has no state for the endpoint of a call.

@@ -1,14 +1,14 @@
 //! Responds to Docker's calls. Blocking work runs in the [`Driver`], on another thread.
 
+mod identifying;
+
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use base::IpFamily;
 use cni::Code;
-use cni::networks::Networks;
 use ipnetwork::IpNetwork;
-use netlink::Mac;
 use node_api::config::Config;
 use node_api::gateway;
 use serde_json::{Value, json};
@@ -16,7 +16,6 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::info;
 
-use super::addresses::{self, Claim};
 use super::api::Api;
 use super::catalog::Catalog;
 use super::driver::{Driver, LeaseRequest};
@@ -25,12 +24,13 @@ use super::error::Error;
 use super::host::Host;
 use super::protocol::{AddressRequest, Call, MANAGED, NAME, NewEndpoint, PoolId, PoolRequest};
 use super::upkeep::Upkeep;
-use super::{network, options, starting};
+use super::{network, options};
 
 /// Docker tries only once to start a container at boot, so for this long after the driver starts,
 /// calls wait for the node to become ready.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
+const POOL_POLL_INTERVAL: Duration = Duration::from_millis(2);
 const REWRITE_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug)]
@@ -123,6 +123,7 @@ impl Handler {
                     self.upkeep.ensure_gwbridge().await;
                 }
                 let joined = driver.call(|driver| driver.join(join)).await?;
+                self.upkeep.note_join();
                 join_response(&joined)
             }
             Call::EndpointInfo(endpoint) => {
@@ -135,6 +136,10 @@ impl Handler {
                 driver
                     .call(move |driver| driver.delete_endpoint(&old.id))
                     .await?;
+                json!({})
+            }
+            Call::ChangePorts(change) => {
+                self.catalog.replace(change.id, change.networks).await?;
                 json!({})
             }
             Call::Notice => json!({}),
@@ -170,7 +175,18 @@ impl Handler {
             .options
             .mac
             .ok_or_else(|| Error::AddressOption("`--gateway` or `--aux-address`".into()))?;
-        let request = Arc::new(self.identify(mac, request).await?);
+        // If the MAC is known, this is the endpoint's second request. The first one has leased the
+        // addresses of both families.
+        let holder = match self.driver.find(|it| it.has_mac(mac)) {
+            Some(_) => None,
+            None => self.identify(&request).await?,
+        };
+        let request = Arc::new(LeaseRequest {
+            mac,
+            pool: request.pool,
+            wanted: request.address,
+            holder,
+        });
         let mut is_logged = false;
         loop {
             let request = Arc::clone(&request);
@@ -191,63 +207,6 @@ impl Handler {
             sleep(RETRY_DELAY).await;
         }
     }
-
-    /// Works out which network and which container an address request belongs to. Either may remain
-    /// unknown.
-    async fn identify(&self, mac: Mac, request: AddressRequest) -> Result<LeaseRequest, Error> {
-        let pool = request.pool;
-        let mut identified = LeaseRequest {
-            mac,
-            pool,
-            wanted: request.address,
-            networks: None,
-            claim: Claim::Among(Some(Vec::new())),
-        };
-        // If the MAC is known, this is the endpoint's second request. The first request leased the
-        // addresses of both families, so there is nothing left to identify.
-        if self.driver.find(|it| it.has_mac(mac)).is_some() {
-            return Ok(identified);
-        }
-        let api = self.upkeep.responding_api().await;
-        let Some(networks) = self.networks_of(pool, api.is_some()).await? else {
-            return Ok(identified);
-        };
-        identified.networks = Some(networks.clone());
-        if let Some(name) = &request.options.name {
-            identified.claim = Claim::Certain(addresses::holder(&networks, name));
-            return Ok(identified);
-        }
-        let read = move |driver: &Arc<Driver>| Ok(driver.vacancies(pool, Some(&networks)));
-        let vacancies = self.driver.call(read).await?;
-        let candidates: Vec<_> = vacancies.candidates().map(|it| it.0.to_owned()).collect();
-        if let Some(holder) = vacancies.with_mac(mac) {
-            identified.claim = Claim::Certain(holder);
-        } else if let Some(api) = api {
-            if !candidates.is_empty() {
-                identified.claim = Claim::Among(Some(starting::among(api, candidates).await));
-            }
-        // Without the API, we have to guess the container. Don't guess for a request with `--ip`:
-        // that container would take over a record that another container needs.
-        } else if request.address.is_none() {
-            identified.claim = Claim::Among(None);
-        }
-        Ok(identified)
-    }
-
-    /// The cluster network that a pool belongs to; `None` if it is unknown. Docker's API is queried
-    /// only if `can_ask` is true.
-    async fn networks_of(&self, pool: PoolId, can_ask: bool) -> Result<Option<Networks>, Error> {
-        if !pool.is_of_user {
-            return Ok(Some(Networks::default()));
-        }
-        let read = move |driver: &Arc<Driver>| Ok(driver.pools.lock().network(pool));
-        Ok(match self.driver.call(read).await? {
-            // Ignore a failed lookup here: CreateEndpoint repeats it and reports the error.
-            Some(id) if can_ask => self.catalog.get(&id).await.ok(),
-            Some(id) => self.catalog.known(&id).await,
-            None => None,
-        })
-    }
 }
 
 /// Handles RequestPool. The IPv4 request for a user-defined network gets a numbered pool from
@@ -263,7 +222,7 @@ fn request_pool(driver: &Driver, request: &PoolRequest) -> Result<Value, Error> 
     };
     // IPv6 needs no numbered pool: the request for the IPv4 address leases both addresses.
     let id = if is_of_user && cidr.is_ipv4() {
-        driver.pools.lock().take()
+        take_pool(driver)
     } else {
         PoolId { cidr, is_of_user }
     };
@@ -278,6 +237,17 @@ fn request_pool(driver: &Driver, request: &PoolRequest) -> Result<Value, Error> 
         "Pool": cidr,
         "Data": {"com.docker.network.gateway": format!("{gateway}/{}", cidr.prefix())},
     }))
+}
+
+/// Waits until the previous pool has its network, and takes the next one.
+fn take_pool(driver: &Driver) -> PoolId {
+    loop {
+        let taken = driver.pools.lock().take();
+        if let Some(pool) = taken {
+            return pool;
+        }
+        std::thread::sleep(POOL_POLL_INTERVAL);
+    }
 }
 
 /// The response to Join. Docker gets the routes only for the first endpoint of a container, and the

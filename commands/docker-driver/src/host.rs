@@ -111,6 +111,10 @@ pub trait Host: Debug + Send + Sync {
     /// endpoints of the node.
     fn inform_daemon(&self, endpoints: &[&Endpoint]) -> Result<(), Error>;
 
+    /// Another node on which a running container has this listed name. `None` also if the daemon
+    /// does not answer.
+    fn other_node_with(&self, name: &str) -> Option<String>;
+
     fn set_docker_version(&self, version: &str);
 
     /// Sets the link name of the `docker_gwbridge` network. Returns whether it changed.

@@ -17,7 +17,7 @@ use super::error::Error;
 use super::healthy_name::{self, LABEL};
 use super::protocol::optional;
 
-const SERVICE_LABEL: &str = "com.docker.compose.service";
+pub const SERVICE_LABEL: &str = "com.docker.compose.service";
 /// `True` for a container of `docker compose run`, which inherits its service's labels.
 const ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
 const VERSION_LABEL: &str = "com.docker.compose.version";
@@ -29,6 +29,7 @@ type PortMap = BTreeMap<String, Option<Vec<HostPort>>>;
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Inspection {
+    #[serde(alias = "ID")]
     id: String,
     name: String,
     config: ContainerConfig,
@@ -115,6 +116,11 @@ impl Inspection {
         api.get(&format!("/containers/{container}/json")).await
     }
 
+    /// Docker's API puts a slash before the name.
+    pub fn name(&self) -> &str {
+        self.name.trim_start_matches('/')
+    }
+
     /// The container's endpoint ids, across all drivers.
     pub fn endpoint_ids(&self) -> impl Iterator<Item = &str> {
         let connections = self.network_settings.networks.values();
@@ -137,9 +143,8 @@ impl Inspection {
         let connection = networks
             .values()
             .find(|connection| connection.endpoint == endpoint)?;
-        // Docker's API puts a slash before the name. The container's own name must be the first
-        // one.
-        let mut names = vec![self.name.trim_start_matches('/').to_owned()];
+        // The container's own name must be the first one.
+        let mut names = vec![self.name().to_owned()];
         names.extend(connection.aliases.iter().cloned());
         names.push(self.config.hostname.clone());
         if !self.is_outside_service(connection)
@@ -181,7 +186,7 @@ impl Inspection {
         let labels = &self.config.labels;
         let name = labels.get(LABEL).filter(|name| !name.is_empty())?;
         if let Err(reason) = healthy_name::check(name, permanent) {
-            let container = self.name.trim_start_matches('/');
+            let container = self.name();
             warn!(container, "the label {LABEL}={name:?} is ignored: {reason}");
             return None;
         }

@@ -21,11 +21,13 @@
 //!   responses
 //! - `driver`, `endpoint`, `container`, `locks`: what each call does, and the state that it keeps
 //! - `pools`, `catalog`, `stored`: each network's pool and cluster name, and their files
+//! - `definitions`: how commands read and change these networks
 //! - `addresses`, `starting`: how a restarted container gets its previous addresses back
+//! - `second_copy`: refuses an empty copy of a service that runs on another host
 //! - `api`, `events`, `network`, `inspection`, `settings`, `foreign`: what the driver learns from
 //!   Docker
 //! - `upkeep`, `published`: what happens between calls: names, ports, and removal of stale
-//!   endpoints
+//!   endpoints; `early_names`: the names while Docker's API does not respond
 //! - `host`, `system`: all access to the kernel, the plugins and the daemon, through the following
 //!   modules
 //! - `sandbox`, `peer_routes`: the interfaces and routes in a container
@@ -41,7 +43,9 @@ mod catalog;
 mod confinement;
 mod container;
 mod daemon_files;
+mod definitions;
 mod driver;
+mod early_names;
 mod endpoint;
 mod error;
 mod events;
@@ -63,6 +67,7 @@ mod protocol;
 mod published;
 mod queries;
 mod sandbox;
+mod second_copy;
 mod server;
 mod settings;
 mod starting;
@@ -85,12 +90,12 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 
 use self::api::Api;
+pub use self::definitions::{change_ports, list_networks};
 use self::endpoint::Endpoint;
-pub use self::endpoint::ID_PREFIX;
 pub use self::error::Error;
 pub use self::foreign::networks_of_container;
 use self::handler::Handler;
-pub use self::network::{create_network, list_networks};
+pub use self::network::create_network;
 pub use self::queries::RESOLVER;
 pub use self::server::is_served;
 use self::settings::DockerSettings;
@@ -119,6 +124,7 @@ pub async fn run(config: &Config) -> Result<(), Error> {
     tokio::select! {
         () = server::serve(listener, handler.clone(), stop) => Ok(()),
         never = handler.upkeep.run() => match never {},
+        never = handler.upkeep.name_early() => match never {},
         never = handler.repeat_failed_writes() => match never {},
     }
 }

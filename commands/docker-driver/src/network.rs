@@ -23,9 +23,9 @@ const DIGEST_DIGITS: usize = 8;
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Network {
-    id: String,
-    name: String,
-    driver: String,
+    pub id: String,
+    pub name: String,
+    pub driver: String,
     #[serde(default)]
     internal: bool,
     #[serde(default, deserialize_with = "nullable")]
@@ -192,21 +192,7 @@ pub async fn create_network(name: &str, access: Access, ports: Option<&str>) -> 
     Api::local().post("/networks/create", &network).await
 }
 
-/// Lists all Docker networks by name. Each network that uses this driver comes with the cluster
-/// network that it maps to.
-pub async fn list_networks() -> Result<Vec<(String, Option<Networks>)>, Error> {
-    let describe = |network: Network| {
-        let in_cluster = (network.driver == NAME).then(|| network.in_cluster());
-        Ok((network.name, in_cluster.transpose()?))
-    };
-    all(&Api::local())
-        .await?
-        .into_iter()
-        .map(describe)
-        .collect()
-}
-
-async fn all(api: &Api) -> Result<Vec<Network>, Error> {
+pub async fn all(api: &Api) -> Result<Vec<Network>, Error> {
     Ok(api.get("/networks").await?.unwrap_or_default())
 }
 

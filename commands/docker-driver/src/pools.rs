@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::time::{Duration, Instant};
 
 use cni::files::{self, Durability};
 use node_api::config::Config;
@@ -17,6 +18,9 @@ use super::error::Error;
 use super::protocol::PoolId;
 use super::stored;
 
+/// How long a new pool waits for its network, which Docker normally creates within milliseconds.
+const ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// The addresses that one endpoint had, one per family.
 pub type Slot = Vec<IpAddr>;
 
@@ -25,8 +29,8 @@ pub struct Pools {
     path: PathBuf,
     stored: StoredPools,
     has_write_failed: bool,
-    /// The most recently allocated pool, until CreateNetwork assigns it to a network.
-    newest: Option<PoolId>,
+    /// The most recently allocated pool and its time, until CreateNetwork assigns it to a network.
+    newest: Option<(PoolId, Instant)>,
 }
 
 #[derive(Debug, Default, PartialEq, Deserialize, Serialize)]
@@ -54,8 +58,16 @@ impl Pools {
         }
     }
 
-    /// Allocates the free pool with the lowest number, for a new network.
-    pub fn take(&mut self) -> PoolId {
+    /// Allocates the free pool with the lowest number, for a new network. Returns `None` while the
+    /// previous pool waits for its network: Compose creates networks in parallel, and only the order
+    /// of the calls tells which pool belongs to which.
+    pub fn take(&mut self) -> Option<PoolId> {
+        if self
+            .newest
+            .is_some_and(|(_, time)| time.elapsed() < ASSIGNMENT_TIMEOUT)
+        {
+            return None;
+        }
         let is_taken = |number| {
             let pool = PoolId::numbered(number);
             self.stored.taken.contains(&pool.to_string())
@@ -66,13 +78,14 @@ impl Pools {
         }
         let pool = PoolId::numbered(number);
         self.stored.taken.insert(pool.to_string());
-        self.newest = Some(pool);
+        self.newest = Some((pool, Instant::now()));
         self.store();
-        pool
+        Some(pool)
     }
 
     /// Frees the pool of a removed network.
     pub fn give_back(&mut self, pool: PoolId) {
+        self.newest.take_if(|(newest, _)| newest.cidr == pool.cidr);
         let had_network = self.stored.networks.remove(&pool.to_string()).is_some();
         let was_taken = self.stored.taken.remove(&pool.to_string());
         if had_network || was_taken {
@@ -86,10 +99,10 @@ impl Pools {
     }
 
     /// Handles CreateNetwork. That call follows RequestPool but doesn't name the pool, so we assume
-    /// the newest pool. If two networks are created at once, the assumption may be wrong; the
-    /// network's first CreateEndpoint then corrects it.
+    /// the newest pool. After a timeout, the assumption may be wrong; the network's first
+    /// CreateEndpoint then corrects it.
     pub fn assign_newest(&mut self, network: &str) {
-        if let Some(pool) = self.newest.take() {
+        if let Some((pool, _)) = self.newest.take() {
             self.assign(&pool.to_string(), network);
         }
     }

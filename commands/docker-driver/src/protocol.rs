@@ -8,10 +8,11 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use base::nullable;
+use cni::networks::Networks;
 use ipnetwork::IpNetwork;
 use netlink::Mac;
 use serde::de::IgnoredAny;
-use serde::{Deserialize, Deserializer, de};
+use serde::{Deserialize, Deserializer, Serialize, de};
 use serde_json::from_slice;
 
 use super::error::Error;
@@ -22,6 +23,7 @@ pub const NAME: &str = "heddle";
 pub const MANAGED: &str = "dev.heddle.managed";
 /// Network option that sets the cluster-wide name, if it should differ from the name in Docker.
 pub const NAME_OPTION: &str = "name";
+pub const CHANGE_PORTS: &str = "/Heddle.ChangePorts";
 /// Id prefix for pools that aren't [`MANAGED`].
 const USER_POOL: &str = "user/";
 /// Maximum size of a call or an API response. A call that publishes every port is 8 MB.
@@ -47,6 +49,8 @@ pub enum Call {
     Join(Join),
     EndpointInfo(EndpointId),
     DeleteEndpoint(EndpointId),
+    /// Not Docker's call, but that of `heddle networks create`.
+    ChangePorts(PortChange),
     /// A call that needs no action, and whose response is empty.
     Notice,
 }
@@ -97,6 +101,13 @@ pub struct NetworkOptions {
 pub struct NetworkId {
     #[serde(rename = "NetworkID", default)]
     pub id: String,
+}
+
+/// The new definition of the Docker network with this id.
+#[derive(Debug, Deserialize, Serialize)]
+pub struct PortChange {
+    pub id: String,
+    pub networks: Networks,
 }
 
 /// A pool id. Docker stores it, so it distinguishes the `heddle` network from the others even if
@@ -275,6 +286,7 @@ impl Call {
             "/NetworkDriver.DeleteEndpoint" => Self::DeleteEndpoint(from_slice(body)?),
             "/IpamDriver.ReleasePool" => Self::ReleasePool(from_slice(body)?),
             "/NetworkDriver.EndpointOperInfo" => Self::EndpointInfo(from_slice(body)?),
+            CHANGE_PORTS => Self::ChangePorts(from_slice(body)?),
             "/NetworkDriver.Leave"
             | "/NetworkDriver.ProgramExternalConnectivity"
             | "/NetworkDriver.RevokeExternalConnectivity"

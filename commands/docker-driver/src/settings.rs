@@ -1,9 +1,9 @@
-//! dockerd settings that restrict published ports. The API doesn't expose them, so we read
-//! dockerd's command line and daemon.json.
+//! dockerd settings that the API doesn't expose, or that we need before it responds. We read dockerd's
+//! command line and daemon.json.
 
 use std::fs;
 use std::net::IpAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use base::{IpFamily, lenient};
 use cni::files;
@@ -47,15 +47,7 @@ struct DefaultNetworkOptions {
 impl DockerSettings {
     /// Reads the running dockerd's command line and config file. Missing settings get defaults.
     pub fn read(api: &Api) -> Self {
-        let pid = fs::read_to_string(&api.pid_file).unwrap_or_default();
-        let command = (pid.trim().parse().ok())
-            .and_then(|pid| Process::new(pid).ok()?.cmdline().ok())
-            .unwrap_or_default();
-        let arguments: Vec<&str> = command.iter().flat_map(|word| word.split('=')).collect();
-        let file =
-            value_of(&arguments, "--config-file").map_or(api.config_file.as_path(), Path::new);
-        let text = files::read_text(file).unwrap_or_default();
-        Self::parse(&arguments, &serde_json::from_str(&text).unwrap_or_default())
+        read_sources(api, Self::parse)
     }
 
     fn parse(arguments: &[&str], file: &Value) -> Self {
@@ -80,6 +72,26 @@ impl DockerSettings {
     pub fn allows_nat(&self, family: IpFamily) -> bool {
         family.choose(self.iptables, self.ip6tables.or(self.iptables)) != Some(false)
     }
+}
+
+/// The directory in which the running dockerd keeps its data.
+pub fn data_root(api: &Api) -> PathBuf {
+    read_sources(api, |arguments, file| {
+        let chosen = value_of(arguments, "--data-root").or(file["data-root"].as_str());
+        chosen.unwrap_or("/var/lib/docker").into()
+    })
+}
+
+/// Passes dockerd's arguments, split at equals signs, and its config file to `parse`.
+fn read_sources<T>(api: &Api, parse: impl FnOnce(&[&str], &Value) -> T) -> T {
+    let pid = fs::read_to_string(&api.pid_file).unwrap_or_default();
+    let command = (pid.trim().parse().ok())
+        .and_then(|pid| Process::new(pid).ok()?.cmdline().ok())
+        .unwrap_or_default();
+    let arguments: Vec<&str> = command.iter().flat_map(|word| word.split('=')).collect();
+    let file = value_of(&arguments, "--config-file").map_or(api.config_file.as_path(), Path::new);
+    let text = files::read_text(file).unwrap_or_default();
+    parse(&arguments, &serde_json::from_str(&text).unwrap_or_default())
 }
 
 /// The argument after the last occurrence of `name`, or an empty string if no argument follows.

@@ -5,16 +5,21 @@
 //! that container therefore hangs, whereas a request about any other container is answered at once.
 //! We send such a request, called a *probe*, for each candidate, and see which probes hang.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use base::nullable;
+use itertools::Itertools;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
+use serde_json::Value;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use super::addresses::Vacancies;
 use super::api::Api;
+use super::network;
+use super::protocol::AddressRequest;
 
 /// The API path that lists the `created`, `exited` and `restarting` containers. This request takes
 /// no container's lock.
@@ -27,20 +32,92 @@ const DEADLINE: Duration = Duration::from_secs(1);
 /// candidates are probed even if they are not stopped.
 const MAX_RUNNING: usize = 8;
 
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Summary {
-    #[serde(default, deserialize_with = "nullable")]
+/// A container in Docker's list.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Summary {
+    #[serde(deserialize_with = "nullable")]
     names: Vec<String>,
+    /// In seconds since 1970.
+    pub created: i64,
+    #[serde(deserialize_with = "nullable")]
+    pub labels: BTreeMap<String, String>,
+    #[serde(deserialize_with = "nullable")]
+    pub mounts: Vec<Value>,
+    network_settings: Value,
 }
 
-/// Returns the names in `candidates` whose containers Docker is currently starting. The result is
-/// empty if Docker's API doesn't answer in time.
-pub async fn among(api: &Api, candidates: Vec<String>) -> Vec<String> {
+impl Summary {
+    /// Docker also lists the names of legacy links, which have a second slash.
+    pub fn name(&self) -> &str {
+        let mut names = self.names.iter().map(|it| it.trim_start_matches('/'));
+        names.find(|it| !it.contains('/')).unwrap_or_default()
+    }
+
+    /// Whether the container would make such a request on the network with this name and id.
+    fn could_send(&self, request: &AddressRequest, [name, id]: [&str; 2]) -> bool {
+        let key = if request.pool.cidr.is_ipv4() {
+            "IPv4Address"
+        } else {
+            "IPv6Address"
+        };
+        let mut networks = self.network_settings["Networks"]
+            .as_object()
+            .into_iter()
+            .flatten();
+        networks.any(|(network, settings)| {
+            let fixed = settings["IPAMConfig"][key].as_str();
+            (network == name || id.starts_with(network))
+                && fixed.and_then(|it| it.parse().ok()) == request.address
+        })
+    }
+}
+
+/// Lists containers. `None` if Docker's API doesn't answer in time.
+pub async fn list(api: &Api, path: &str) -> Option<Vec<Summary>> {
+    timeout(DEADLINE, api.get(path)).await.ok()?.ok()?
+}
+
+/// The candidate that has sent `request` for Docker's network `id`, unless another container could
+/// have sent it too.
+pub async fn only_candidate(
+    api: &Api,
+    request: &AddressRequest,
+    id: &str,
+    vacancies: &Vacancies,
+) -> Option<String> {
+    let candidates = vacancies.candidates(request);
+    if candidates.is_empty() {
+        return None;
+    }
+    let stopped = list(api, STOPPED).await?;
+    let found = among(api, &stopped, candidates).await?;
+    let found = found.into_iter().exactly_one().ok()?;
+    let strangers = stopped.iter().filter(|it| !vacancies.knows(it.name()));
+    if strangers.clone().next().is_none() {
+        return Some(found);
+    }
+    let network = network::inspect(api, id).await.ok()??;
+    let rivals = strangers.filter(|it| it.could_send(request, [&network.name, &network.id]));
+    let rivals = rivals.map(|it| it.name().to_owned()).collect();
+    among(api, &stopped, rivals)
+        .await?
+        .is_empty()
+        .then_some(found)
+}
+
+/// The names of the stopped containers that Docker is currently starting.
+pub async fn all(api: &Api) -> Option<Vec<String>> {
+    let stopped = list(api, STOPPED).await?;
+    let names = stopped.iter().map(|it| it.name().to_owned());
+    among(api, &stopped, names.collect()).await
+}
+
+/// Returns the names in `candidates` whose containers Docker is currently starting, or `None` if
+/// Docker's API doesn't answer in time.
+async fn among(api: &Api, stopped: &[Summary], candidates: Vec<String>) -> Option<Vec<String>> {
     let search = async {
-        let stopped: Vec<Summary> = api.get(STOPPED).await.ok()??;
-        let names = stopped.iter().flat_map(|container| &container.names);
-        let stopped: BTreeSet<&str> = names.map(|it| it.trim_start_matches('/')).collect();
+        let stopped: BTreeSet<&str> = stopped.iter().map(Summary::name).collect();
         let mut pending = BTreeSet::new();
         let mut probes = JoinSet::new();
         for (position, name) in candidates.into_iter().enumerate() {
@@ -71,11 +148,7 @@ pub async fn among(api: &Api, candidates: Vec<String>) -> Vec<String> {
         }
         Some(Vec::from_iter(pending))
     };
-    timeout(DEADLINE, search)
-        .await
-        .ok()
-        .flatten()
-        .unwrap_or_default()
+    timeout(DEADLINE, search).await.ok()?
 }
 
 /// Waits for answers to the probes, and removes each answered container from `pending`. Returns

@@ -11,9 +11,11 @@ use cni::daemon::{self, NoResponse};
 use cni::identity;
 use cni::runtime::{Conflist, Runtime, RuntimeConf};
 use ipam::{Memory, MemoryFile, NameStore, Record};
+use local_node::client;
 use netlink::netns::Netns;
 use netlink::{Handle, link};
 use node_api::config::{Config, SOCKET};
+use node_api::socket::names::{self, ListedName, NameState};
 use node_host::own_conflist::OwnConflist;
 use node_host::port_mapping::{self, PortMapping};
 use node_host::{leases, runtime};
@@ -43,6 +45,7 @@ const CONTAINER_KEY_DIGITS: usize = 32;
 #[derive(Debug)]
 pub struct System {
     network: String,
+    node: String,
     conflist: PathBuf,
     run_dir: PathBuf,
     names_port: u16,
@@ -59,14 +62,19 @@ impl System {
     pub fn new(config: &Config) -> Result<Self, Error> {
         // A driver that was killed leaves its namespace behind.
         Netns::remove(Path::new(SCRATCH))?;
+        let memory = MemoryFile::new(&leases::directory(&config.network));
+        if let (_, Some(problem)) = memory.read() {
+            warn!("{problem}");
+        }
         Ok(Self {
             network: config.network.clone(),
+            node: config.node_name.clone(),
             conflist: config.conflist_path(),
             run_dir: config.run_dir.clone(),
             names_port: config.names_port,
             runtime: runtime::local(),
             names: NameStore::new(&leases::directory(&config.network)),
-            memory: MemoryFile::new(&leases::directory(&config.network)),
+            memory,
             scratch: Netns::create(Path::new(SCRATCH))?,
             gwbridge: Gwbridge::resume(
                 &config.cluster_cidrs,
@@ -302,6 +310,17 @@ impl Host for System {
 
     fn inform_daemon(&self, endpoints: &[&Endpoint]) -> Result<(), Error> {
         daemon_files::write(&self.run_dir, endpoints)
+    }
+
+    fn other_node_with(&self, name: &str) -> Option<String> {
+        let listing = client::get::<Vec<ListedName>>(&self.run_dir, names::PATH);
+        let mut listed = tokio::runtime::Handle::current()
+            .block_on(listing)
+            .ok()?
+            .into_iter();
+        let found = listed
+            .find(|it| it.name == name && it.node != self.node && it.state == NameState::Active);
+        Some(found?.node)
     }
 
     fn set_docker_version(&self, version: &str) {

@@ -18,16 +18,20 @@ use tracing::{error, info, warn};
 
 use super::api::Api;
 use super::driver::Driver;
+use super::early_names::ContainerFiles;
 use super::error::Error;
 use super::events::Events;
 use super::inspection::Inspection;
-use super::settings::DockerSettings;
+use super::settings::{self, DockerSettings};
 use super::{gwbridge, network};
 
 /// The time between two passes.
 const INTERVAL: Duration = Duration::from_secs(10);
 /// The minimum time between two passes, which applies while there is no network.
 const PAUSE: Duration = Duration::from_millis(500);
+/// How often, and for how long after a Join, dockerd's files are read while its API doesn't respond.
+const FILES_INTERVAL: Duration = Duration::from_millis(50);
+const FILES_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug)]
 pub struct Upkeep {
@@ -37,6 +41,7 @@ pub struct Upkeep {
     /// Also the lock for the creation of `docker_gwbridge`.
     api_responds: Arc<tokio::sync::Mutex<bool>>,
     wake: Arc<Notify>,
+    joins: Arc<Notify>,
     /// The state of each container's inspection, by its id. The next pass reads a container that is
     /// missing here.
     readings: Arc<Mutex<BTreeMap<String, InspectionState>>>,
@@ -64,6 +69,7 @@ impl Upkeep {
             cluster_cidrs,
             api_responds: Arc::default(),
             wake: Arc::default(),
+            joins: Arc::default(),
             readings: Arc::default(),
         }
     }
@@ -99,6 +105,37 @@ impl Upkeep {
     /// containers at boot.
     pub async fn responding_api(&self) -> Option<&Api> {
         self.api_responds.lock().await.then_some(&self.api)
+    }
+
+    pub fn container_files(&self) -> ContainerFiles {
+        ContainerFiles::new(&settings::data_root(&self.api))
+    }
+
+    pub fn note_join(&self) {
+        self.joins.notify_one();
+    }
+
+    /// Names the containers that join while the API doesn't respond.
+    pub async fn name_early(&self) -> Infallible {
+        loop {
+            self.joins.notified().await;
+            if self.responding_api().await.is_some() {
+                continue;
+            }
+            let mut files = self.container_files();
+            let mut end = Instant::now() + FILES_TIMEOUT;
+            while self.responding_api().await.is_none() && Instant::now() < end {
+                let changed = files.changed();
+                let name =
+                    move |driver: &Arc<Driver>| changed.iter().try_for_each(|it| driver.name(it));
+                if let Err(error) = self.driver.call(name).await {
+                    warn!(%error, "a container has no names until Docker has started all others");
+                }
+                if timeout(FILES_INTERVAL, self.joins.notified()).await.is_ok() {
+                    end = Instant::now() + FILES_TIMEOUT;
+                }
+            }
+        }
     }
 
     /// Starts the next pass early.

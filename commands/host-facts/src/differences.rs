@@ -14,7 +14,7 @@ pub struct Description {
     #[arg(long = "set", value_name = "KEY=VALUE")]
     pub settings: Vec<Setting>,
     /// Create this network for Docker and podman on all listed hosts, such as shop, back:internal
-    /// or pg:5432:53/udp; can be repeated
+    /// or pg:5432:53/udp, or change its port list; can be repeated
     #[arg(long = "network", value_name = "NETWORK")]
     pub networks: Vec<WantedNetwork>,
     /// Do not open ports in ufw or firewalld
@@ -31,6 +31,9 @@ pub struct Differences {
     pub settings: Vec<ChangedSetting>,
     /// The missing networks, each as "NETWORK for RUNTIME".
     pub networks: Vec<String>,
+    /// The networks whose port lists differ, in the same form.
+    #[serde(default)]
+    pub port_lists: Vec<String>,
     /// One warning for each container runtime in which the networks cannot be created.
     pub skipped_runtimes: Vec<String>,
 }

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use cli_common::output::{Failure, Result, print};
 use local_node::api;
 use node_api::config::Config;
-use overlay_daemon::commands::{Cleanup, check_cleanup, remove_gate};
+use overlay_daemon::commands::{Cleanup, check_cleanup, remove_gate, remove_idle_dns_link};
 
 use crate::settings::Settings;
 use crate::{firewall, systemd};
@@ -49,8 +49,9 @@ pub fn guard(config: &Config) -> Result {
 }
 
 /// Removes the guard `missing_rules`, with which an older daemon's containers would be cut off by
-/// the next flush of nftables. Returns whether it existed.
+/// the next flush of nftables, and a link that it would leave behind. Returns whether the guard existed.
 pub(crate) fn remove_guard(config: &Config) -> Result<bool> {
+    remove_idle_dns_link().map_err(Failure::new)?;
     remove_gate(config)
         .map_err(|error| Failure::new(format!("cannot remove the guard missing_rules: {error}")))
 }

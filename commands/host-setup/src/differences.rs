@@ -7,7 +7,7 @@ use itertools::Itertools;
 use local_node::api;
 use node_api::config::Config;
 
-use crate::networks::{self, Runtimes};
+use crate::networks::{self, Action, Runtimes, Step};
 use crate::settings::Settings;
 use crate::systemd::{DOCKER_DRIVER, Unit};
 use crate::{config, firewall, install, location, process};
@@ -26,17 +26,35 @@ pub async fn find(wanted: &Description, settings: &Settings) -> Result<Differenc
         new_config = Some(config);
     }
     if !wanted.networks.is_empty() {
+        let config = new_config.map_or_else(|| settings.load_optional(), Ok)?;
         if is_node {
-            networks::check_supported(&new_config.map_or_else(|| settings.load(), Ok)?)?;
+            networks::check_supported(&config)?;
         }
         let mut runtimes = Runtimes::find()?;
         // Querying a stopped runtime could start it through socket activation. Skip the query, and
         // count all wanted networks as missing from that runtime.
         let stopped = runtimes.usable.extract_if(.., |it| !it.is_running());
-        let mut missing = Vec::from_iter(stopped.cartesian_product(&wanted.networks));
-        missing.extend(runtimes.missing(&wanted.networks).await?);
-        let describe = |(runtime, network)| format!("{network} for {runtime}");
-        differences.networks = missing.into_iter().map(describe).collect();
+        let missing = stopped.cartesian_product(&wanted.networks);
+        let mut steps = missing
+            .map(|(runtime, network)| Step {
+                action: Action::Create,
+                runtime,
+                network,
+            })
+            .collect_vec();
+        steps.extend(runtimes.steps(&wanted.networks, &config).await?);
+        for Step {
+            action,
+            runtime,
+            network,
+        } in steps
+        {
+            let list = match action {
+                Action::Create => &mut differences.networks,
+                Action::ChangePorts => &mut differences.port_lists,
+            };
+            list.push(format!("{network} for {runtime}"));
+        }
         differences.skipped_runtimes = runtimes.skipped;
     }
     if !is_node {

@@ -1,4 +1,6 @@
-//! `heddle networks create`: creates networks in each container runtime of this host.
+//! `heddle networks create`: creates networks in each container runtime of this host, and changes their port lists.
+
+mod port_lists;
 
 use std::fmt;
 use std::process::{Command, ExitCode};
@@ -15,7 +17,8 @@ use crate::process::output_of;
 use crate::settings::Settings;
 use crate::systemd::Unit;
 
-/// Creates the missing networks. All of them are checked for conflicts before the first is created.
+/// Creates the missing networks, and changes the port lists that differ. All networks are checked for
+/// conflicts before the first change.
 pub async fn create(wanted: &[WantedNetwork], settings: &Settings) -> Result {
     WantedNetwork::check_distinct(wanted).map_err(Failure::usage)?;
     if !settings.read_text()?.names_cluster() {
@@ -35,19 +38,35 @@ pub async fn create(wanted: &[WantedNetwork], settings: &Settings) -> Result {
     for skipped in &runtimes.skipped {
         print_error(&format!("warning: {skipped}"));
     }
-    let missing = runtimes.missing(wanted).await?;
-    if missing.is_empty() {
+    let steps = runtimes.steps(wanted, &config).await?;
+    if steps.is_empty() {
         print("unchanged: all networks exist")?;
     }
-    for (runtime, network) in missing {
-        let created = runtime.create(network, &config).await;
-        created.map_err(|cause| {
+    for Step {
+        action,
+        runtime,
+        network,
+    } in steps
+    {
+        let (outcome, verb, done) = match action {
+            Action::Create => (
+                runtime.create(network, &config).await,
+                "create",
+                "created the network",
+            ),
+            Action::ChangePorts => (
+                runtime.change_ports(network, &config).await,
+                "change",
+                "changed the ports to",
+            ),
+        };
+        outcome.map_err(|cause| {
             Failure::new(format!(
-                "cannot create the network {} for {runtime}: {cause}: see `heddle doctor`",
+                "cannot {verb} the network {} for {runtime}: {cause}: see `heddle doctor`",
                 network.name
             ))
         })?;
-        print(&format!("created the network {network} for {runtime}"))?;
+        print(&format!("{done} {network} for {runtime}"))?;
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -75,6 +94,20 @@ pub enum Runtime {
     Podman,
 }
 
+/// What a runtime needs to have a wanted network.
+#[derive(Debug)]
+pub struct Step<'a> {
+    pub action: Action,
+    pub runtime: Runtime,
+    pub network: &'a WantedNetwork,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub enum Action {
+    Create,
+    ChangePorts,
+}
+
 impl Runtimes {
     pub fn find() -> Result<Self> {
         let mut runtimes = Self::default();
@@ -96,26 +129,34 @@ impl Runtimes {
         Ok(runtimes)
     }
 
-    /// The networks that each runtime lacks.
-    ///
     /// # Errors
-    /// Fails if a runtime already has a network with a wanted name but another driver or other
-    /// options, or if a runtime's networks cannot be listed.
-    pub async fn missing<'a>(
+    /// Fails if a runtime already has a network with a wanted name but another driver or options that
+    /// cannot change, or if a runtime's networks cannot be listed.
+    pub async fn steps<'a>(
         &self,
         wanted: &'a [WantedNetwork],
-    ) -> Result<Vec<(Runtime, &'a WantedNetwork)>> {
-        let mut missing = Vec::new();
+        config: &Config,
+    ) -> Result<Vec<Step<'a>>> {
+        let mut steps = Vec::new();
         for &runtime in &self.usable {
-            let existing = runtime.networks().await?;
+            let existing = runtime.networks(config).await?;
             for network in wanted {
                 let name = &network.name;
+                let step = |action| Step {
+                    action,
+                    runtime,
+                    network,
+                };
                 let difference = match existing.iter().find(|(other, _)| other == name) {
                     None => {
-                        missing.push((runtime, network));
+                        steps.push(step(Action::Create));
                         continue;
                     }
                     Some((_, Some(found))) if *found == network.definition => continue,
+                    Some((_, Some(found))) if port_lists::differ(found, &network.definition) => {
+                        steps.push(step(Action::ChangePorts));
+                        continue;
+                    }
                     Some((_, Some(found))) => format!("is {found}, not {}", network.definition),
                     Some((_, None)) => "has another driver".to_owned(),
                 };
@@ -125,7 +166,7 @@ impl Runtimes {
                 )));
             }
         }
-        Ok(missing)
+        Ok(steps)
     }
 }
 
@@ -137,9 +178,11 @@ impl Runtime {
 
     /// Lists the runtime's networks. Each entry has the network's name and its Heddle definition.
     /// The definition is `None` if the network uses another driver.
-    pub async fn networks(self) -> Result<Vec<(String, Option<Networks>)>> {
+    async fn networks(self, config: &Config) -> Result<Vec<(String, Option<Networks>)>> {
         let listed = match self {
-            Self::Docker => docker_driver::list_networks().await.map_err(Failure::new),
+            Self::Docker => docker_driver::list_networks(config)
+                .await
+                .map_err(Failure::new),
             Self::Podman => networks_of_podman(),
         };
         listed.map_err(|cause| {
@@ -147,6 +190,21 @@ impl Runtime {
                 "cannot list the networks of {self}: {cause}: make sure that it runs"
             ))
         })
+    }
+
+    /// The running containers come first, so that a repetition completes an interrupted change. Then
+    /// they come again, for those that have started meanwhile.
+    async fn change_ports(self, network: &WantedNetwork, config: &Config) -> Result<()> {
+        let apply =
+            || port_lists::apply_to_containers(&network.definition, config).map_err(Failure::new);
+        apply()?;
+        match self {
+            Self::Docker => {
+                docker_driver::change_ports(&network.name, network.definition.clone()).await?
+            }
+            Self::Podman => port_lists::change_for_podman(network)?,
+        }
+        apply()
     }
 
     async fn create(self, network: &WantedNetwork, config: &Config) -> Result<()> {

@@ -28,8 +28,6 @@ const PODMAN_SETTINGS: &str = "/etc/containers/containers.conf.d/heddle.conf";
 const NETAVARK_TARGET: &str = "../heddle/heddle-cni";
 /// The first major version of podman that does not use CNI.
 const PODMAN_WITHOUT_CNI: u32 = 5;
-/// podman's default `network_config_dir` for root.
-const PODMAN_NETWORKS: &str = "/etc/containers/networks";
 /// With this link, systemd starts the driver for Docker whenever it starts the daemon.
 const DOCKER_LINK: &str = "/etc/systemd/system/heddle.service.wants/heddle-docker.service";
 /// Where `--daemon` and the packages install the unit, respectively.
@@ -143,7 +141,7 @@ impl Podman {
 
 /// The file that defines the network `heddle` for podman.
 fn podman_network() -> PathBuf {
-    Path::new(PODMAN_NETWORKS)
+    Path::new(netavark::NETWORKS_DIR)
         .join(netavark::DRIVER)
         .with_extension("json")
 }

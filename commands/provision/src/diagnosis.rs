@@ -74,7 +74,8 @@ fn examine(
     let reply = host.cluster_status(&binary.path).ok();
     if reply.as_ref().is_none_or(|reply| reply.code != 0) {
         let text = "not all nodes are ready and connected: run `heddle doctor` on them, or `heddle forget NODE` for one that is gone for good";
-        findings.push(Finding::new(Severity::Error, "cluster", text.to_owned()));
+        // `doctor` reports the problems of the listed hosts. The others may be off on purpose.
+        findings.push(Finding::new(Severity::Warning, "cluster", text.to_owned()));
     }
     (findings, reply.map(|reply| reply.text))
 }

@@ -433,7 +433,9 @@ impl Action {
             Self::StartTunnels => !host.requires_encryption() && !host.encrypts_everything(),
             Self::RequireEncryption => !host.requires_encryption(),
             Self::Trust => host.has_other_networks(options),
-            Self::CreateNetworks => !differences.networks.is_empty(),
+            Self::CreateNetworks => {
+                !differences.networks.is_empty() || !differences.port_lists.is_empty()
+            }
         }
     }
 }

@@ -25,7 +25,7 @@ pub fn activity(action: Action) -> (&'static str, &'static str) {
             "changing the trusted networks",
             "change the trusted networks",
         ),
-        Action::CreateNetworks => ("creating networks", "create the networks"),
+        Action::CreateNetworks => ("setting up networks", "set up the networks"),
     }
 }
 
@@ -88,10 +88,15 @@ fn changes(action: Action, host: &SurveyedHost, options: &Options) -> Vec<String
         Action::Repair => differences.all_repairs(),
         Action::Configure => changed_settings(host, options).map(set).collect(),
         Action::CreateNetworks => {
-            let networks = differences.networks.iter();
-            networks
-                .map(|it| format!("create the network {it}"))
-                .collect()
+            let created = differences
+                .networks
+                .iter()
+                .map(|it| format!("create the network {it}"));
+            let changed = differences
+                .port_lists
+                .iter()
+                .map(|it| format!("change the ports to {it}"));
+            created.chain(changed).collect()
         }
         _ => vec![activity(action).1.to_owned()],
     }

@@ -24,7 +24,7 @@ pub struct Networks {
 
 #[derive(Debug, Subcommand)]
 enum Change {
-    /// Create networks for Docker and podman on this host; fails if one exists with other options
+    /// Create networks for Docker and podman on this host, or change their port lists
     Create {
         /// A name, followed by :internal and by the allowed ports if wanted, such as shop,
         /// back:internal or pg:5432:53/udp

@@ -170,7 +170,7 @@ fn allocate_requested(
 /// Leases an address in range set number `index`. We prefer the container's previous address, and
 /// then the next free address that is not remembered for any container. If neither is available, we
 /// reclaim the leases of pods that no longer exist and look again. As a last resort, we take the
-/// remembered address that has been unused the longest.
+/// remembered address that has been unused the longest, and only then a static one.
 fn allocate_dynamic(
     store: &mut Store,
     set: &RangeSet,
@@ -266,6 +266,6 @@ fn exhausted(set: &RangeSet) -> Error {
         format!("no IP addresses available in range set: {set}"),
     )
     .details(format!(
-        "{size} of {size} addresses are leased: delete pods, run GC, or configure a larger range"
+        "{size} of {size} addresses are leased, one for each interface of a container or pod: stop some of them, or use another host or a larger range"
     ))
 }

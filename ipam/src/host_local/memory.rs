@@ -5,9 +5,12 @@
 //! maps a holder to its addresses. Unlike a lease, a record does not reserve them: when a range has
 //! no other free address, the address of the least recently used record goes to another container.
 //!
+//! A static address has a record of its own, which no container claims. It is handed out last.
+//!
 //! The records are stored in one file, which is protected by the lock on the lease directory. Each
 //! line has the form `HOLDER ADDRESS,... [MAC [fixed]]`. The most recently used record comes last.
 
+use std::fmt::Display;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
 use std::net::IpAddr;
@@ -23,6 +26,8 @@ use super::{lease, lock};
 
 const FILE: &str = "previous";
 const FIXED: &str = "fixed";
+/// The start of a static address's holder.
+const STATIC: &str = "static/";
 /// Limits the number of records, which would otherwise grow without bound in a range that never
 /// fills up. Records whose address is currently leased are kept even beyond this limit.
 const MAX_RECORDS: usize = 1024;
@@ -77,9 +82,21 @@ impl Memory {
         self.0.iter().find(|record| record.holder == holder)
     }
 
-    /// All remembered addresses, least recently used first.
+    /// All remembered addresses, in the order in which they may go to other containers.
     pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
-        self.0.iter().flat_map(|it| &it.addresses).copied()
+        self.by_dispensability()
+            .flat_map(|it| &it.addresses)
+            .copied()
+    }
+
+    /// The records, least recently used first, but those of static addresses last.
+    fn by_dispensability(&self) -> impl Iterator<Item = &Record> {
+        let of_kind = |is_static| {
+            self.0
+                .iter()
+                .filter(move |it| it.holder.starts_with(STATIC) == is_static)
+        };
+        of_kind(false).chain(of_kind(true))
     }
 
     /// Adds `new` as the most recent record, and removes any record that shares its holder or one
@@ -94,10 +111,9 @@ impl Memory {
 
     /// Records that an ADD has leased the addresses in `leased`.
     ///
-    /// Addresses that the user explicitly `requested` are left out, so that they never pass to
-    /// another container by mistake. However, a requested address that is already in the holder's
-    /// record stays there, because `podman network reload` requests the container's current
-    /// addresses.
+    /// Addresses that the user explicitly `requested` are static. However, a requested address that is
+    /// already in the holder's record stays there, because `podman network reload` requests the
+    /// container's current addresses.
     pub fn record_add(&mut self, holder: Option<&str>, leased: &[IpAddr], requested: &[IpAddr]) {
         let former = holder.and_then(|holder| self.get(holder)).cloned();
         let mut record = former.unwrap_or_default();
@@ -112,9 +128,12 @@ impl Memory {
         self.forget(leased);
         if let Some(holder) = holder.or(nameless.as_deref()) {
             let is_dynamic = |it: &IpAddr| !requested.contains(it) || record.addresses.contains(it);
-            record.addresses = leased.iter().copied().filter(is_dynamic).collect();
+            let (dynamic, fixed): (Vec<_>, Vec<_>) = leased.iter().copied().partition(is_dynamic);
+            record.addresses = dynamic;
             holder.clone_into(&mut record.holder);
             self.insert(record);
+            self.0
+                .extend(fixed.into_iter().map(Record::of_static_address));
         }
     }
 
@@ -131,6 +150,14 @@ impl Memory {
 }
 
 impl Record {
+    pub fn of_static_address(address: IpAddr) -> Self {
+        Self {
+            holder: format!("{STATIC}{address}"),
+            addresses: vec![address],
+            ..Self::default()
+        }
+    }
+
     fn has_any(&self, addresses: &[IpAddr]) -> bool {
         self.addresses.iter().any(|it| addresses.contains(it))
     }
@@ -173,18 +200,35 @@ impl MemoryFile {
         self.change_locked(change)
     }
 
-    /// Reads the records. The caller must hold the lock. An unreadable file or line is ignored: at
-    /// worst, containers don't get their previous addresses back.
-    pub(super) fn read(&self) -> Memory {
-        let bytes = files::read_own(&self.path).unwrap_or_default();
+    /// Reads the records, and says why some or all of them are lost. At worst, containers then don't
+    /// get their previous addresses back. Only a caller with the lock gets a consistent result.
+    pub fn read(&self) -> (Memory, Option<String>) {
+        let problem = |cause: &dyn Display| {
+            let path = self.path.display();
+            Some(format!(
+                "cannot read {path}, so containers may get other addresses: {cause}"
+            ))
+        };
+        let bytes = match files::read_own(&self.path) {
+            Ok(bytes) => bytes,
+            Err(error) if files::is_missing(&error) => Vec::new(),
+            Err(error) => return (Memory::default(), problem(&error)),
+        };
         let text = String::from_utf8_lossy(&bytes);
-        Memory(text.lines().filter_map(Record::parse).collect())
+        let memory = Memory(text.lines().filter_map(Record::parse).collect());
+        match text.lines().count() - memory.0.len() {
+            0 => (memory, None),
+            count => (
+                memory,
+                problem(&format_args!("{count} of its lines are damaged")),
+            ),
+        }
     }
 
     /// Applies `change` to the records, and writes them back if they differ. The caller must hold
     /// the lock.
     pub(super) fn change_locked<T>(&self, change: impl FnOnce(&mut Memory) -> T) -> io::Result<T> {
-        let stored = self.read();
+        let (stored, _) = self.read();
         let mut memory = stored.clone();
         let result = change(&mut memory);
         if memory != stored {
@@ -197,15 +241,13 @@ impl MemoryFile {
     /// disk, which is slow.
     fn write(&self, memory: &Memory) -> io::Result<()> {
         let is_leased = |address: &IpAddr| lease::path(&self.leases, *address).exists();
-        let mut excess = memory.0.len().saturating_sub(MAX_RECORDS);
-        let mut text = String::new();
-        for record in &memory.0 {
-            if excess > 0 && !record.addresses.iter().any(is_leased) {
-                excess -= 1;
-            } else {
-                text.push_str(&record.line());
-            }
-        }
+        let unleased = memory
+            .by_dispensability()
+            .filter(|it| !it.addresses.iter().any(is_leased));
+        let excess = memory.0.len().saturating_sub(MAX_RECORDS);
+        let dropped: Vec<&str> = unleased.take(excess).map(|it| &*it.holder).collect();
+        let kept = memory.0.iter().filter(|it| !dropped.contains(&&*it.holder));
+        let text: String = kept.map(Record::line).collect();
         let directory = memory_directory(&self.leases);
         DirBuilder::new()
             .recursive(true)
@@ -222,6 +264,28 @@ mod tests {
     use super::*;
 
     #[test]
+    fn static_address_is_handed_out_last() {
+        let [fixed, job] = [13, 2].map(|last| IpAddr::from([10, 32, 0, last]));
+        let mut memory = Memory::default();
+        memory.record_add(Some("podman/heddle/dns"), &[fixed], &[fixed]);
+        memory.record_add(Some("podman/heddle/job"), &[job], &[]);
+        assert_eq!(Vec::from_iter(memory.addresses()), [job, fixed]);
+        assert_eq!(memory.get("podman/heddle/dns"), None);
+    }
+
+    #[test]
+    fn damaged_lines_are_reported() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = MemoryFile::new(&directory.path().join("net"));
+        assert_eq!(file.read().1, None);
+        fs::create_dir_all(file.path.parent().unwrap()).unwrap();
+        fs::write(&file.path, "docker/heddle/db 10.32.0.2\n\0\0\0").unwrap();
+        let (memory, problem) = file.read();
+        assert_eq!(memory.records().len(), 1);
+        assert!(problem.unwrap().ends_with("1 of its lines are damaged"));
+    }
+
+    #[test]
     fn full_file_drops_the_oldest_record_without_a_lease() {
         let directory = tempfile::tempdir().unwrap();
         let leases = directory.path().join("net");
@@ -236,6 +300,6 @@ mod tests {
         let file = MemoryFile::new(&leases);
         let fill = |memory: &mut Memory| (1..=1025).for_each(|it| memory.insert(record(it)));
         file.change(fill).unwrap();
-        assert_eq!(file.read().records()[..2], [record(1), record(3)]);
+        assert_eq!(file.read().0.records()[..2], [record(1), record(3)]);
     }
 }

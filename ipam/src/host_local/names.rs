@@ -281,7 +281,7 @@ impl NameRecord {
         } = &self.details;
         let mut words = names.clone();
         if !networks.are_default() {
-            let without_ports: Networks = networks.iter().collect();
+            let without_ports = networks.without_ports();
             words.push(format!("{NETWORKS}{without_ports}"));
             if without_ports != *networks {
                 words.push(format!("{PORTS}{networks}"));

@@ -219,10 +219,15 @@ impl Store {
     }
 
     pub fn memory(&self) -> Memory {
-        self.memory
+        let (memory, problem) = self
+            .memory
             .as_ref()
             .map(MemoryFile::read)
-            .unwrap_or_default()
+            .unwrap_or_default();
+        if let Some(problem) = problem {
+            cni::warn(problem);
+        }
+        memory
     }
 
     /// Applies `change` to the records of previous addresses. A failure is only a warning, because

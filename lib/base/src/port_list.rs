@@ -1,12 +1,13 @@
 //! Lists of allowed ports, which restrict the traffic between the containers of a network.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
 use crate::Protocol;
 
-/// The maximum number of items in a list. Each item adds a comparison to the rules for a
-/// container's packets. It also adds a record that the container's node must replicate.
+/// The maximum number of items in a list. Each item adds a record that the network's nodes must
+/// replicate.
 const MAX_ITEMS: usize = 32;
 const MAX_QUOTED: usize = 40;
 
@@ -68,9 +69,20 @@ impl PortList {
         ranges.any(|it| it.protocol == protocol && (it.first..=it.last).contains(&port))
     }
 
-    /// The ports that are in both lists. The result may be empty.
-    #[must_use]
-    pub fn intersection(&self, other: &Self) -> Self {
+    /// For each network, the ports that are in all of its lists. A result may be empty.
+    pub fn common<'a>(lists: impl Iterator<Item = (&'a str, &'a Self)>) -> BTreeMap<String, Self> {
+        let mut common = BTreeMap::<String, Self>::new();
+        for (network, list) in lists {
+            match common.get(network) {
+                Some(known) if known == list => None,
+                Some(known) => common.insert(network.to_owned(), known.intersection(list)),
+                None => common.insert(network.to_owned(), list.clone()),
+            };
+        }
+        common
+    }
+
+    fn intersection(&self, other: &Self) -> Self {
         let overlaps = self.0.iter().flat_map(|own| {
             let ranges = other.0.iter().filter(|it| it.protocol == own.protocol);
             ranges.map(|it| PortRange {

@@ -58,6 +58,16 @@ pub fn ruled_addresses(socket: &Path) -> Result<RuledAddresses> {
     Ok(addresses.unwrap_or_default())
 }
 
+/// Waits until the daemon's rules reflect the leases. A daemon that has stopped updates its rules when
+/// it starts.
+pub fn await_rules(socket: &Path) {
+    let nothing = Admission {
+        addresses: Vec::new(),
+        networks: Networks::default(),
+    };
+    let _ = daemon::post(socket, PATH, &json!(nothing), PATIENCE);
+}
+
 impl Admission {
     /// Asks the daemon to admit the attachment, and returns once the rules for its networks are
     /// applied.

@@ -10,6 +10,9 @@ use sha2::{Digest, Sha256};
 
 use crate::Attachment;
 
+/// The start of the container ids that the Docker driver passes to the plugins.
+pub const DOCKER_ID_PREFIX: &str = "docker-";
+
 /// Maximum length of a link alias in bytes (`IFALIASZ` in `include/uapi/linux/if.h`, without the
 /// terminating zero).
 pub const ALIAS_MAX: usize = 255;

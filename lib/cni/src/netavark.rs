@@ -9,6 +9,7 @@ mod chosen_servers;
 mod network;
 mod precedence;
 mod request;
+mod settings;
 mod siblings;
 mod sqlite;
 
@@ -23,7 +24,7 @@ use serde_json::{Value, json};
 
 pub use self::chosen_servers::CHOSEN_SERVERS;
 pub(crate) use self::network::create;
-pub use self::network::{CONFLIST_OPTION, DRIVER, network_file, networks};
+pub use self::network::{CONFLIST_OPTION, DRIVER, NETWORKS_DIR, network_file, networks};
 pub use self::precedence::{EARLY_ALL, EARLY_IPV4, EARLY_PORTS};
 pub(crate) use self::request::Request;
 
@@ -96,10 +97,7 @@ fn setup(request: &Request) -> Result<Value> {
     precedence::mark(&mut conf);
     siblings::adapt(&runtime, &list, &mut conf);
     let servers = servers_of_user(&list, &conf)?;
-    // The daemon cannot reach a name server on the container's loopback address. If the list
-    // includes such a server, don't pass the list to the daemon.
-    let has_own_server = servers.iter().any(IpAddr::is_loopback);
-    if !servers.is_empty() && !has_own_server {
+    if !servers.is_empty() {
         let servers: Vec<_> = servers.iter().map(ToString::to_string).collect();
         conf.args.push((CHOSEN_SERVERS.into(), servers.join(",")));
     }
@@ -112,16 +110,20 @@ fn setup(request: &Request) -> Result<Value> {
     {
         result.dns.nameservers = vec![server.clone()];
     }
-    if has_own_server {
-        // Return no name server, so that podman applies `--dns` itself. It only does that if none
-        // of the container's networks returns one.
-        result.dns.nameservers.clear();
+    // The daemon cannot reach a server on the container's loopback address. It then refuses all but
+    // the cluster's names, and the C library asks the next of its three servers.
+    if servers.iter().any(IpAddr::is_loopback) {
+        result.dns.nameservers.truncate(1);
+        result
+            .dns
+            .nameservers
+            .extend(servers.iter().map(IpAddr::to_string));
     }
     Ok(status(&result))
 }
 
-/// The name servers given with `podman run --dns`. If the daemon is not the container's name
-/// server, podman applies the option itself, so the result is empty.
+/// The name servers that the user has chosen. If the daemon is not the container's name server,
+/// podman applies them itself, so the result is empty.
 fn servers_of_user(list: &Conflist, conf: &RuntimeConf) -> Result<Vec<IpAddr>> {
     let first_plugin = list.plugins.first();
     if first_plugin.is_none_or(|plugin| plugin.string("networkSocket").is_none()) {

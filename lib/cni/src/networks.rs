@@ -137,6 +137,17 @@ impl Networks {
         self
     }
 
+    #[must_use]
+    pub fn without_ports(&self) -> Self {
+        self.iter().collect()
+    }
+
+    /// The networks that have a port list, each with that list.
+    pub fn lists(&self) -> impl Iterator<Item = (&str, &PortList)> {
+        let networks = self.0.iter();
+        networks.filter_map(|(name, it)| Some((name.as_str(), it.ports.as_ref()?)))
+    }
+
     /// The allowed ports of a network; `None` if the network allows all ports.
     pub fn ports(&self, name: &str) -> Option<&PortList> {
         self.0.get(name)?.ports.as_ref()

@@ -19,6 +19,9 @@ pub const TUNNEL: &str = "wg.heddle";
 /// The WireGuard devices. The first carries direct packets. The second carries relayed packets, and
 /// is only created when needed.
 pub const TUNNELS: [&str; 2] = [TUNNEL, "wg.heddle3"];
+/// Both ends of the veth pair through which systemd-resolved reaches the DNS server while no
+/// container runs. Network managers are usually told to ignore `veth*`.
+pub const IDLE_DNS_LINKS: [&str; 2] = ["vethdns.heddle", "vethdns.heddle2"];
 /// Protocol number of our routes, nexthops and neighbours; not assigned in iproute2's `rt_protos`.
 pub const PROTOCOL: u8 = 176;
 /// Metric of the `unreachable` routes that keep packets for an encrypted peer's subnets from
@@ -62,9 +65,9 @@ pub const GATE_FILTER: u32 = 0x6865_6467;
 const MAC_MULTICAST_BIT: u8 = 0x01;
 const MAC_LOCAL_BIT: u8 = 0x02;
 
-/// Whether an interface is one of our VXLAN or WireGuard devices.
+/// Whether an interface is one of our VXLAN, WireGuard or DNS devices.
 pub fn is_overlay_device(name: &str) -> bool {
-    DEVICES.contains(&name) || name.starts_with(TUNNEL)
+    DEVICES.contains(&name) || name.starts_with(TUNNEL) || IDLE_DNS_LINKS.contains(&name)
 }
 
 /// The bits of [`EGRESS_MARK_MASK`] for the egress address in a slot.

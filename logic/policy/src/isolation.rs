@@ -137,8 +137,8 @@ impl Isolation {
         self.port_refusal(source, destination, None)
     }
 
-    /// Why this node refuses a connection: [`NO_COMMON_NETWORK`], [`INTERNAL_NETWORK`] or
-    /// [`UNACKNOWLEDGED`].
+    /// Why this node refuses a connection: [`NO_COMMON_NETWORK`], [`PORT_NOT_ALLOWED`],
+    /// [`INTERNAL_NETWORK`] or [`UNACKNOWLEDGED`].
     pub fn port_refusal(
         &self,
         source: IpAddr,

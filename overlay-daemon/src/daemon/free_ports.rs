@@ -73,7 +73,7 @@ fn check(key: &str, protocol: Protocol, address: SocketAddr) -> Result<(), Probl
     match bound {
         Err(error) if error.kind() == ErrorKind::AddrInUse => {
             let remedy = format!(
-                "stop that program, or run `heddle config set {key} PORT` before `heddle init` creates the cluster"
+                "stop that program, or choose another port for a new cluster: with `heddle provision --init --set {key}=PORT`, or with `heddle config set {key} PORT` before `heddle init`"
             );
             Err(Problem::new(
                 format!("{key:?}"),

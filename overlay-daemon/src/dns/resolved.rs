@@ -1,5 +1,5 @@
-//! Registers our server with systemd-resolved as the bridge's DNS server
-//! (org.freedesktop.resolve1(5)).
+//! Registers our server with systemd-resolved as the DNS server of the bridge or, while no
+//! container runs, of the [`idle_link`] (org.freedesktop.resolve1(5)).
 //!
 //! The zones are registered as routing domains, and the link is not a default route. The server
 //! therefore gets no other queries, and search lists are unaffected.
@@ -17,6 +17,7 @@ use nix::libc::{AF_INET, AF_INET6};
 use tokio::task::spawn_blocking;
 use tracing::{debug, warn};
 
+use super::idle_link;
 use crate::system::link_events::LinkEvents;
 
 const SERVICE: &str = "org.freedesktop.resolve1";
@@ -34,21 +35,26 @@ pub struct ResolvedRegistration {
 }
 
 impl ResolvedRegistration {
-    /// Keeps the settings applied while the bridge is in use. They outlive the daemon, and
-    /// disappear with the bridge.
+    /// Keeps the settings applied. They outlive the daemon, and disappear with their link.
     pub async fn maintain(&self, gateways: &[IpAddr]) -> Infallible {
-        // The bridge's state when the settings were last sent, and when that was.
-        let mut last_calls: Option<(Bridge, Instant)> = None;
+        // The links' state when the settings were last sent, and when that was.
+        let mut last_calls: Option<([Option<DnsLink>; 2], Instant)> = None;
         let mut last_error = None;
-        let mut links = LinkEvents::subscribe();
+        let mut events = LinkEvents::subscribe();
         loop {
-            let is_due = |bridge: &Bridge| match last_calls {
-                Some((known, time)) => known != *bridge || time.elapsed() > REPEAT_INTERVAL,
+            let is_due = |links: &[Option<DnsLink>; 2]| match last_calls {
+                Some((known, time)) => known != *links || time.elapsed() > REPEAT_INTERVAL,
                 None => true,
             };
-            if let Some(bridge) = Bridge::find(&self.bridge).filter(is_due) {
-                let result = self.apply(bridge, gateways).await;
-                let error = result.err().map(|error| error.to_string());
+            if let Some(links) = self.find_links().filter(is_due) {
+                let (registration, gateways) = (self.clone(), gateways.to_vec());
+                // The calls block.
+                let result = spawn_blocking(move || registration.apply(links, &gateways)).await;
+                let error = result
+                    .map_err(io::Error::from)
+                    .flatten()
+                    .err()
+                    .map(|it| it.to_string());
                 if error != last_error
                     && let Some(error) = &error
                 {
@@ -57,33 +63,60 @@ impl ResolvedRegistration {
                         "the host cannot resolve the names of containers through systemd-resolved"
                     );
                 }
-                last_calls = Some((bridge, Instant::now()));
+                // A failed attempt can change the links, which must not cause the next one.
+                let links = self
+                    .find_links()
+                    .filter(|_| error.is_some())
+                    .unwrap_or(links);
+                last_calls = Some((links, Instant::now()));
                 last_error = error;
             }
             // The first container creates the bridge, and it loses carrier when the last one
             // leaves.
-            links.wait(REPEAT_INTERVAL).await;
+            events.wait(REPEAT_INTERVAL).await;
         }
     }
 
-    /// Sends the settings if the bridge is in use, and reverts them otherwise. The calls block, so
-    /// they run on another thread.
-    async fn apply(&self, bridge: Bridge, gateways: &[IpAddr]) -> io::Result<()> {
-        let registration = self.clone();
-        let gateways = gateways.to_vec();
-        let call = move || {
-            if bridge.is_in_use {
-                registration.register(bridge, &gateways)
-            } else {
-                bridge.revert()
-            }
+    /// The bridge and the idle link. `None` on a host without systemd-resolved, and after an error.
+    fn find_links(&self) -> Option<[Option<DnsLink>; 2]> {
+        if !Path::new(DIRECTORY).exists() {
+            return None;
+        }
+        let read = || {
+            Ok([
+                DnsLink::read(&self.bridge)?,
+                DnsLink::read(idle_link::NAME)?,
+            ])
         };
-        spawn_blocking(call).await?
+        read()
+            .inspect_err(|error: &netlink::Error| debug!(%error, "cannot read the links for systemd-resolved"))
+            .ok()
+    }
+
+    /// Registers the server on the bridge if that is in use, and otherwise on the idle link.
+    fn apply(&self, [bridge, idle]: [Option<DnsLink>; 2], gateways: &[IpAddr]) -> io::Result<()> {
+        if let Some(bridge) = bridge.filter(|it| it.is_in_use) {
+            self.register(bridge, gateways)?;
+            return idle_link::remove().map(drop).map_err(io::Error::other);
+        }
+        if let Some(bridge) = bridge {
+            bridge.revert()?;
+        }
+        if Resolved::connect()?.is_none() {
+            return Ok(());
+        }
+        idle_link::ensure(gateways).map_err(io::Error::other)?;
+        // A new link's event leads here again.
+        let current = DnsLink::read(idle_link::NAME).map_err(io::Error::other)?;
+        match idle.filter(|it| it.is_in_use && idle == current) {
+            Some(idle) => self.register(idle, gateways),
+            None => Ok(()),
+        }
     }
 
     /// Registers the server. The addresses are set last, because resolved would send all queries to
     /// a link that has servers but no domains yet.
-    fn register(&self, Bridge { index, .. }: Bridge, gateways: &[IpAddr]) -> io::Result<()> {
+    fn register(&self, DnsLink { index, .. }: DnsLink, gateways: &[IpAddr]) -> io::Result<()> {
         let Some(mut resolved) = Resolved::connect()? else {
             return Ok(());
         };
@@ -112,40 +145,26 @@ fn server_fields(address: &IpAddr) -> (i32, Vec<u8>) {
 
 /// Reverts the settings, for when the bridge itself is not being deleted.
 pub fn revert(name: &str) {
-    let Some(bridge) = Bridge::find(name) else {
-        return;
-    };
-    if let Err(error) = bridge.revert() {
+    if Path::new(DIRECTORY).exists()
+        && let Ok(Some(bridge)) = DnsLink::read(name)
+        && let Err(error) = bridge.revert()
+    {
         debug!(%error, "cannot remove the settings from systemd-resolved");
     }
 }
 
-/// The bridge, as systemd-resolved sees it.
+/// A link with the gateway addresses, as systemd-resolved sees it.
 #[derive(Clone, Copy, PartialEq)]
-struct Bridge {
+struct DnsLink {
     index: i32,
-    /// Whether the bridge has a carrier and an address. If a link lacks either, systemd-resolved
+    /// Whether the link has a carrier and an address. If it lacks either, systemd-resolved
     /// ignores its domains, and lists its servers in resolv.conf for all queries
     /// (`write_resolv_conf_server`, src/resolve/resolved-resolv-conf.c).
     is_in_use: bool,
 }
 
-impl Bridge {
-    /// `None` on a host without systemd-resolved, and if the bridge is missing or cannot be read.
-    fn find(name: &str) -> Option<Self> {
-        if !Path::new(DIRECTORY).exists() {
-            return None;
-        }
-        match Self::read(name) {
-            Ok(bridge) => bridge,
-            Err(error) => {
-                debug!(%error, "cannot read the bridge for systemd-resolved");
-                None
-            }
-        }
-    }
-
-    /// Reads the bridge from the kernel; `None` if it is missing.
+impl DnsLink {
+    /// Reads the link from the kernel; `None` if it is missing.
     fn read(name: &str) -> netlink::Result<Option<Self>> {
         let mut handle = Handle::new()?;
         let Some(link) = handle.link(name)? else {
@@ -161,7 +180,7 @@ impl Bridge {
         }))
     }
 
-    /// Removes all settings of the bridge from systemd-resolved.
+    /// Removes all settings of the link from systemd-resolved.
     fn revert(self) -> io::Result<()> {
         match Resolved::connect()? {
             Some(mut resolved) => resolved.call("RevertLink", &self.index),

@@ -32,11 +32,11 @@ use super::node_names::NodeNames;
 use super::zone::{Lookup, Zone, look_up_in_hosts};
 use crate::core::State;
 use crate::membership::source::OwnNode;
-use crate::names::outputs::{LocalLookups, LocalResidents};
+use crate::names::outputs::{LocalLookups, LocalResidents, Unnamed};
 use crate::names::scope::Viewer;
 
 /// How long a query for an unknown name waits for the other nodes' names to arrive after the daemon
-/// starts.
+/// starts, or for those of its own container.
 const MAX_WAIT_FOR_NAMES: Duration = Duration::from_secs(2);
 const NAMES_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -47,6 +47,7 @@ pub struct Resolver {
     node_prefixes: Vec<(IpNetwork, u8)>,
     local_residents: watch::Receiver<LocalResidents>,
     local_lookups: watch::Receiver<LocalLookups>,
+    unnamed: watch::Receiver<Unnamed>,
     /// The path of the daemon's socket. The `networks` feature lists the addresses that have rules
     /// in a file next to it.
     socket: PathBuf,
@@ -69,7 +70,7 @@ pub enum Resolution {
 
 #[derive(Clone, Debug)]
 pub enum Awaited {
-    /// The names of the other nodes.
+    /// The names of the other nodes, or of the client.
     Names,
     /// The response of one of these servers.
     Servers(Vec<SocketAddr>),
@@ -98,6 +99,7 @@ impl Resolver {
             node_prefixes: config.cluster_cidrs.iter().copied().zip(prefixes).collect(),
             local_residents: state.watch(),
             local_lookups: state.watch(),
+            unnamed: state.watch(),
             socket: config.run_dir.join(SOCKET),
             servers: Mutex::new(FollowedFile::new("/etc/resolv.conf", parse_servers)),
             chosen_servers: Mutex::new(chosen_servers.without_delay()),
@@ -123,6 +125,8 @@ impl Resolver {
         let Some(viewer) = self.viewer(query, client) else {
             return Resolution::Ready(self.fail(query));
         };
+        // This is read first, because it changes after the directory.
+        let is_unnamed = self.unnamed.borrow().0.contains(&client);
         let mut lookup = self.zone.look_up(query, &viewer);
         if matches!(lookup, Lookup::Foreign) {
             // As with Docker's own internal networks, other names do not resolve.
@@ -130,7 +134,17 @@ impl Resolver {
                 return Resolution::Ready(self.fail(query));
             }
             if let Some(servers) = self.servers_chosen_by(client) {
-                return Resolution::Pending(Awaited::Servers(servers));
+                // We cannot reach the container's own server. It is next in its resolv.conf.
+                if servers.iter().any(|server| server.ip().is_loopback()) {
+                    self.counters.count(Outcome::Refused);
+                    return Resolution::Ready(query.error(ResponseCode::Refused));
+                }
+                // The host's loopback addresses come in their IPv4-mapped form.
+                let canonical =
+                    |it: &SocketAddr| SocketAddr::new(it.ip().to_canonical(), it.port());
+                return Resolution::Pending(Awaited::Servers(
+                    servers.iter().map(canonical).collect(),
+                ));
             }
             lookup = look_up_in_hosts(query, &self.hosts.lock().read());
         }
@@ -140,6 +154,7 @@ impl Resolver {
                 self.counters.count(Outcome::Answered);
                 Resolution::Ready(self.zone.respond(query, Some(&records)))
             }
+            Lookup::Missing if is_unnamed => Resolution::Pending(Awaited::Names),
             Lookup::Missing => {
                 self.counters.count(Outcome::Missing);
                 Resolution::Ready(self.zone.respond(query, None))
@@ -171,12 +186,13 @@ impl Resolver {
         if self.is_host(client) && !query.is_marked() {
             return Some(Viewer::Host);
         }
-        let container = |networks| {
+        let container = |networks, addresses| {
             let lookups = self.local_lookups.borrow();
             let namespace = lookups.0.get(&client).and_then(|it| it.namespace.clone());
             Some(Viewer::Container {
                 networks,
                 namespace,
+                addresses,
             })
         };
         // Check the leases first: the directory has no local residents until this node knows its
@@ -184,7 +200,11 @@ impl Resolver {
         let are_leases_readable = match &self.local_residents.borrow().0 {
             Some(residents) => {
                 if let Some(local) = residents.get(&client) {
-                    return container(local.resident.networks.clone());
+                    let own = residents
+                        .iter()
+                        .filter(|(_, it)| it.container == local.container);
+                    let own = own.map(|(address, _)| *address).collect();
+                    return container(local.resident.networks.clone(), own);
                 }
                 true
             }
@@ -196,7 +216,7 @@ impl Resolver {
         if networks.are_default() && !are_leases_readable && self.may_have_rules(client) {
             return None;
         }
-        container(networks)
+        container(networks, Vec::new())
     }
 
     /// Whether an address belongs to a host rather than a container: it is outside the cluster

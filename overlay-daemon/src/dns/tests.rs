@@ -154,6 +154,7 @@ fn reverse_lookups_from_docker_omit_the_cluster_domain() {
     let viewer = Viewer::Container {
         networks: "shop".parse().unwrap(),
         namespace: None,
+        addresses: Vec::new(),
     };
     for (mark, name) in [(0, "db.shop.heddle.internal"), (0x40, "db.shop")] {
         let mut bytes = encode("2.1.32.10.in-addr.arpa.", RecordType::PTR);

@@ -65,9 +65,9 @@ impl Zone {
         }
         // A name without the domain resolves too, for containers that lack the search domain.
         if is_for_addresses(query) {
-            let addresses = viewer.addresses_of_short_name(&names.index, &query.name);
+            let addresses = viewer.addresses_of_short_name(&names, &query.name);
             if !addresses.is_empty() {
-                return address_records(query, &names.prefer_unlimited(addresses));
+                return address_records(query, &addresses);
             }
             // The name belongs to a container on a node that is down. Don't forward the query: the
             // host's resolver could take seconds to report that the name doesn't exist, for example
@@ -87,7 +87,7 @@ impl Zone {
         names: &Content,
         viewer: &Viewer,
     ) -> Lookup {
-        let mut addresses = names.prefer_unlimited(viewer.addresses(&names.index, relative));
+        let mut addresses = viewer.addresses(names, relative);
         // The names of containers and networks take precedence over the names of nodes.
         if addresses.is_empty() && !viewer.is_internal() {
             addresses = self.nodes.addresses(relative);

@@ -8,8 +8,8 @@ use std::net::IpAddr;
 
 use netlink::nft::{Element, Expr, IpFamily, Key, Transaction, Type, Value};
 use policy::{
-    ChainName, ChainRule, Changes, Direction, Elements, Peer, PodPort, Ports, RuleSet, SetBase,
-    SetName, Verdict,
+    ChainName, ChainRule, Changes, Direction, Elements, Peer, PodPort, PortRange, Ports, RuleSet,
+    SetBase, SetName, Verdict,
 };
 
 use crate::nft::Operation;
@@ -23,18 +23,32 @@ pub const DENY: &str = "deny";
 /// The maximum length of a comment in bytes.
 const MAX_COMMENT: usize = 127;
 
-/// Selects the rules that accept a packet immediately, skipping the chain for the connection's
-/// other end.
-pub type IsFinal = fn(&ChainRule) -> bool;
+/// What differs between the tables with compiled rules.
+#[derive(Clone, Copy)]
+pub struct Dialect {
+    /// Selects the rules that accept a packet immediately, skipping the chain for the connection's
+    /// other end.
+    pub is_final: fn(&ChainRule) -> bool,
+    /// The alternative matches for ranges of destination ports.
+    pub ports: fn(&[PortRange]) -> Vec<Expr>,
+}
+
 /// For NetworkPolicies, where both ends must allow a packet.
-pub const NO_FINAL_RULES: IsFinal = |_| false;
+pub const POLICIES: Dialect = Dialect {
+    is_final: |_| false,
+    ports: |ranges| {
+        let matching =
+            |it: &PortRange| Expr::destination_ports(it.protocol.number(), it.first, it.last);
+        ranges.iter().map(matching).collect()
+    },
+};
 
 /// Adds all sets, chains and maps. The chains for the verdicts must exist.
-pub fn add(transaction: &mut Transaction, rules: &RuleSet, is_final: IsFinal) {
+pub fn add(transaction: &mut Transaction, rules: &RuleSet, dialect: Dialect) {
     for (name, elements) in &rules.sets {
         add_set(transaction, name, elements);
     }
-    add_chains(transaction, rules, rules.chains.keys(), is_final);
+    add_chains(transaction, rules, rules.chains.keys(), dialect);
     for (direction, entries) in [
         (Direction::Egress, &rules.egress),
         (Direction::Ingress, &rules.ingress),
@@ -64,12 +78,7 @@ fn map(direction: Direction, family: IpFamily) -> &'static str {
 }
 
 /// Adds the operations for `changes` to the transaction. `rules` is the new rule set.
-pub fn update(
-    transaction: &mut Transaction,
-    changes: &Changes,
-    rules: &RuleSet,
-    is_final: IsFinal,
-) {
+pub fn update(transaction: &mut Transaction, changes: &Changes, rules: &RuleSet, dialect: Dialect) {
     for name in &changes.added_sets {
         if let Some(elements) = rules.sets.get(name) {
             add_set(transaction, name, elements);
@@ -79,10 +88,10 @@ pub fn update(
         transaction.delete_elements(name.as_str(), &keys(&elements.removed));
         transaction.add_elements(name.as_str(), &keys(&elements.added));
     }
-    add_chains(transaction, rules, changes.added_chains.iter(), is_final);
+    add_chains(transaction, rules, changes.added_chains.iter(), dialect);
     for name in &changes.replaced_chains {
         transaction.flush_chain(name.as_str());
-        add_rules(transaction, rules, name, is_final);
+        add_rules(transaction, rules, name, dialect);
     }
     for (direction, entries) in [
         (Direction::Egress, &changes.egress),
@@ -194,30 +203,30 @@ fn add_chains<'a>(
     transaction: &mut Transaction,
     rules: &RuleSet,
     names: impl Iterator<Item = &'a ChainName> + Clone,
-    is_final: IsFinal,
+    dialect: Dialect,
 ) {
     for name in names.clone() {
         transaction.add_regular_chain(name.as_str());
     }
     for name in names {
-        add_rules(transaction, rules, name, is_final);
+        add_rules(transaction, rules, name, dialect);
     }
 }
 
 /// Adds the rules of one chain, each with its policy as the comment, and then the chain's default
 /// verdict.
-fn add_rules(transaction: &mut Transaction, rules: &RuleSet, name: &ChainName, is_final: IsFinal) {
+fn add_rules(transaction: &mut Transaction, rules: &RuleSet, name: &ChainName, dialect: Dialect) {
     let Some(chain) = rules.chains.get(name) else {
         return;
     };
     for rule in &chain.rules {
         let comment: String = rule.policy.chars().take(MAX_COMMENT).collect();
-        let verdicts = if is_final(rule) {
+        let verdicts = if (dialect.is_final)(rule) {
             vec![Expr::accept()]
         } else {
             verdicts(&rule.verdict)
         };
-        for matches in matches(rule, name.direction()) {
+        for matches in matches(rule, name.direction(), dialect) {
             for verdict in &verdicts {
                 let whole = matches.clone().then(verdict.clone());
                 transaction.add_rule(name.as_str(), whole, Some(&comment));
@@ -248,8 +257,8 @@ fn verdicts(verdict: &Verdict) -> Vec<Expr> {
 }
 
 /// The matches for a rule of a policy: one for each address family and port range.
-fn matches(rule: &ChainRule, direction: Direction) -> Vec<Expr> {
-    let ports = port_matches(&rule.ports);
+fn matches(rule: &ChainRule, direction: Direction, dialect: Dialect) -> Vec<Expr> {
+    let ports = port_matches(&rule.ports, dialect);
     peer_matches(&rule.peer, direction)
         .iter()
         .flat_map(|peer| ports.iter().map(|port| peer.clone().then(port.clone())))
@@ -290,13 +299,10 @@ fn peer_matches(peer: &Peer, direction: Direction) -> Vec<Expr> {
 }
 
 /// The alternative matches for the destination port.
-fn port_matches(ports: &Ports) -> Vec<Expr> {
+fn port_matches(ports: &Ports, dialect: Dialect) -> Vec<Expr> {
     match ports {
         Ports::All => vec![Expr::default()],
-        Ports::Ranges(ranges) => ranges
-            .iter()
-            .map(|range| Expr::destination_ports(range.protocol.number(), range.first, range.last))
-            .collect(),
+        Ports::Ranges(ranges) => (dialect.ports)(ranges),
         Ports::Services(sets) => names(sets)
             .map(|set| {
                 let service = Expr::service_in_set(set.family(), set.as_str());

@@ -11,7 +11,7 @@ use names::{ESSENTIAL, Index, NodeTable, Record, Table};
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
-use super::residents::{self, Resident, Residents};
+use super::residents::{self, Reach, Resident, Residents};
 
 /// The output of the feature: `state.shared::<Directory>()`. Clones share the content.
 #[derive(Clone, Debug, Default)]
@@ -72,38 +72,62 @@ impl Content {
         }
     }
 
-    /// Whether any network that the two addresses share allows a connection to `port`. Returns
-    /// `None` if the source is in none of the destination's networks.
-    ///
-    /// Residents can limit a network to a list of ports. The port is allowed only if it is in all
-    /// such lists on the source's node and on the destination's node.
+    /// Whether the port lists on both addresses' nodes allow a connection to `port`. Returns `None` if
+    /// the source is in none of the destination's networks.
     pub fn allows_port(
         &self,
         source: IpAddr,
         destination: IpAddr,
         port: Option<(Protocol, u16)>,
     ) -> Option<bool> {
-        let has_end =
-            |node: &&Arc<Residents>| [source, destination].iter().any(|it| node.contains_key(it));
-        let residents = self
-            .residents
-            .values()
-            .filter(has_end)
-            .flat_map(|it| it.values());
-        let allows = |network: &str| {
-            let mut lists = residents
-                .clone()
-                .filter_map(|it| it.attached.ports(network));
-            lists.all(|list| port.is_some_and(|(protocol, port)| list.contains(protocol, port)))
+        let ends = [source, destination];
+        let [client, server] = ends.map(|it| self.resident(it).cloned().unwrap_or_default());
+        let allows = |node: &Arc<Residents>| {
+            let lists = residents::lists(node);
+            let mut shared = client
+                .shared_networks(&server.networks)
+                .filter_map(|it| lists.get(it));
+            client.reach(&server, |it| lists.contains_key(it)) == Reach::AllPorts
+                || port.is_some_and(|(protocol, port)| shared.any(|it| it.contains(protocol, port)))
         };
-        let networks = self.networks(source);
-        let attached = self
-            .resident(destination)
-            .cloned()
-            .unwrap_or_default()
-            .attached;
-        let common = attached.names().filter(|name| networks.contains(name));
-        common.map(allows).max()
+        let has_end = |node: &&Arc<Residents>| ends.iter().any(|it| node.contains_key(it));
+        let has_network = client.reach(&server, |_| false) != Reach::Nothing;
+        has_network.then(|| self.residents.values().filter(has_end).all(allows))
+    }
+
+    /// Removes the addresses of the containers that share only some of the networks that another
+    /// one shares with the client. A project's own `api` then wins over those of other projects,
+    /// which only share a proxy's network. The client's `own` addresses don't hide its peers.
+    pub fn prefer_closest(
+        &self,
+        client: &Networks,
+        own: &[IpAddr],
+        addresses: Vec<IpAddr>,
+    ) -> Vec<IpAddr> {
+        if client.names().len() == 1 {
+            return addresses;
+        }
+        let in_default_network = Resident::default();
+        let shared = addresses.iter().map(|address| {
+            let resident = self.resident(*address).unwrap_or(&in_default_network);
+            resident.shared_networks(client).collect()
+        });
+        let shared: Vec<BTreeSet<&str>> = shared.collect();
+        let others = addresses
+            .iter()
+            .zip(&shared)
+            .filter(|(it, _)| !own.contains(it));
+        let distinct: BTreeSet<_> = others.map(|(_, networks)| networks).collect();
+        let has_closer = |networks: &BTreeSet<&str>| {
+            distinct
+                .iter()
+                .any(|other| other.len() > networks.len() && other.is_superset(networks))
+        };
+        let closest = addresses
+            .iter()
+            .zip(&shared)
+            .filter(|(_, networks)| !has_closer(networks));
+        closest.map(|(address, _)| *address).collect()
     }
 
     /// Removes the addresses that only accept some ports, if there is a better choice: an address

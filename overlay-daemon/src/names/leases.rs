@@ -74,7 +74,15 @@ impl From<&StoredDetails> for Leases {
             }
             if let Some(resident) = residents.remove(address) {
                 let port = identity::host_link_name(&details.owner.0);
-                local_residents.insert(*address, Arc::new(LocalResident { resident, port }));
+                let container = details.container.clone();
+                local_residents.insert(
+                    *address,
+                    Arc::new(LocalResident {
+                        resident,
+                        port,
+                        container,
+                    }),
+                );
             }
         }
         Self {
@@ -93,6 +101,19 @@ impl From<&StoredDetails> for Leases {
 }
 
 impl Leases {
+    /// The addresses of Docker's containers whose names the driver has yet to learn.
+    pub fn unnamed(&self) -> BTreeSet<IpAddr> {
+        let is_unnamed = |(address, owner): &(&IpAddr, &String)| {
+            owner.starts_with(identity::DOCKER_ID_PREFIX)
+                && self.names.get(address).is_none_or(Vec::is_empty)
+        };
+        self.owners
+            .iter()
+            .filter(is_unnamed)
+            .map(|(address, _)| *address)
+            .collect()
+    }
+
     /// Updates `self` from `stored`, recomputing only the entries of the `changed` containers. The
     /// other residents keep their `Arc`, so that comparing them later is cheap too.
     fn update(&mut self, stored: &StoredDetails, changed: &Containers) {

@@ -1,6 +1,6 @@
 //! Outputs that network isolation and the DNS server need in addition to the directory.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -20,11 +20,17 @@ pub struct LocalResident {
     pub resident: Resident,
     /// The name of the resident's port on the bridge: the host end of its veth pair.
     pub port: String,
+    /// An id that all addresses of its container share.
+    pub container: String,
 }
 
 /// The DNS settings of each local container that doesn't use the defaults, by address.
 #[derive(Debug, Default, PartialEq)]
 pub struct LocalLookups(pub BTreeMap<IpAddr, Lookups>);
+
+/// The local containers that are about to get their names, by address.
+#[derive(Debug, Default, PartialEq)]
+pub struct Unnamed(pub BTreeSet<IpAddr>);
 
 /// The version of this node's table that each peer holds, by peer name.
 #[derive(Debug, Default)]

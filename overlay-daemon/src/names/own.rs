@@ -28,7 +28,7 @@ use super::leases::{LeaseWatch, Leases};
 use super::listing::listed_name;
 use super::manual::ManualNames;
 use super::manual_file::ManualFile;
-use super::outputs::{LocalLookups, LocalResidents, Refresh};
+use super::outputs::{LocalLookups, LocalResidents, Refresh, Unnamed};
 use super::residents::{self, Resident};
 use super::scope::{self, ScopedName};
 use super::warning;
@@ -331,6 +331,7 @@ impl OwnNames {
         publish(&self.state.output(), LocalResidents(residents));
         let lookups = LocalLookups(self.leases.lookups.clone());
         publish(&self.state.output(), lookups);
+        publish(&self.state.output(), Unnamed(self.leases.unnamed()));
 
         let removed = self.manual.content().removed(&self.leases.names);
         let report = OwnReport {
@@ -370,19 +371,17 @@ impl OwnNames {
                 None => records.push((record.name.into(), record.address, record.origin)),
             }
         }
-        for (&address, local) in self.leases.residents.iter() {
-            if !self.owns(address) {
-                continue;
-            }
-            for name in residents::encode(&local.resident) {
-                records.push((name.into(), address, Origin::Manual));
-            }
-        }
-        Table::new(records.iter().map(|(name, address, origin)| Record {
+        let names = records.iter().map(|(name, address, origin)| Record {
             name,
             address: *address,
             origin: *origin,
-        }))
+        });
+        let local = self.leases.residents.iter();
+        let local = local.map(|(address, local)| (*address, &local.resident));
+        residents::table(
+            &Vec::from_iter(names),
+            local.filter(|(address, _)| self.owns(*address)),
+        )
     }
 
     /// The warnings for the status. `foreign` is a record whose address is outside this node's

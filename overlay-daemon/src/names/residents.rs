@@ -6,26 +6,29 @@
 //! | `-.shop.-attached` | its interface is in the network `shop` |
 //! | `-.shop.-sibling` | another interface of its container is in `shop` |
 //! | `-.shop.-internal` | the network `shop` is internal |
-//! | `-.shop.53_udp.-ports.-name` | its interface's port list for `shop` includes 53/udp |
+//! | `-.shop.53_udp.-ports.-name` | the node's port list for `shop` includes 53/udp |
 //!
-//! A container that is only in the default network has none of these records.
+//! A container that is only in the default network has none of these records. Beyond [`MAX_REPEATED`] records, only one
+//! address of a node has a network's whole port list. The others have its first item, which marks them as limited.
 //!
 //! The `-.` prefix is `ESSENTIAL`, which gives these records priority over names when a table is
 //! full.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use base::PortList;
 use cni::networks::{Access, Networks};
 use ipam::LeaseDetails;
 use itertools::Itertools;
-use names::{ESSENTIAL, Record};
+use names::{ESSENTIAL, Origin, Record, Table};
 
 const ATTACHED: &str = "-attached";
 const SIBLING: &str = "-sibling";
 const INTERNAL: &str = "-internal";
 const PORTS_SUFFIX: &str = ".-ports.-name";
+/// Release 0.7.0 shows the list that it finds at each address, so a small table repeats the lists.
+const MAX_REPEATED: usize = 1024;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Resident {
@@ -38,6 +41,44 @@ pub struct Resident {
 }
 
 pub type Residents = BTreeMap<IpAddr, Resident>;
+
+/// The ports to which a client may connect at an address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Reach {
+    Nothing,
+    /// Those of all limited networks that the two containers share.
+    ListedPorts,
+    AllPorts,
+}
+
+impl Resident {
+    pub fn reach(&self, server: &Self, is_limited: impl Fn(&str) -> bool) -> Reach {
+        let common = server
+            .attached
+            .names()
+            .filter(|it| self.networks.contains(it));
+        let reach = |network| {
+            if is_limited(network) {
+                Reach::ListedPorts
+            } else {
+                Reach::AllPorts
+            }
+        };
+        common.map(reach).max().unwrap_or(Reach::Nothing)
+    }
+
+    /// The networks in which both containers are, through any interface.
+    pub fn shared_networks<'a>(&'a self, other: &'a Networks) -> impl Iterator<Item = &'a str> {
+        self.networks.names().filter(|it| other.contains(it))
+    }
+}
+
+/// The port lists of a node, from the residents in its table.
+pub fn lists(residents: &Residents) -> BTreeMap<&str, &PortList> {
+    let all = residents.values().flat_map(|it| it.attached.lists());
+    // For each network, the longest list comes last and wins.
+    all.sorted_by_key(|(_, list)| list.ranges().len()).collect()
+}
 
 /// What one record says about its address.
 pub(super) struct NetworkRecord<'a> {
@@ -78,26 +119,60 @@ pub(super) fn of_leases(leases: &BTreeMap<IpAddr, LeaseDetails>) -> Residents {
     residents
 }
 
-/// The names of a resident's records.
-pub(super) fn encode(resident: &Resident) -> Vec<String> {
-    let mut names = Vec::new();
-    for (network, access) in resident.networks.iter() {
-        let kind = if resident.attached.contains(network) {
-            ATTACHED
-        } else {
-            SIBLING
+/// Builds a node's table from its `names` and its residents. Also returns the number of records that
+/// did not fit.
+pub(super) fn table<'a>(
+    names: &[Record],
+    residents: impl Iterator<Item = (IpAddr, &'a Resident)> + Clone,
+) -> (Table, usize) {
+    let build = |has_whole_lists| {
+        let encoded = encode(residents.clone(), has_whole_lists);
+        let records = encoded.iter().map(|(name, address)| Record {
+            name,
+            address: *address,
+            origin: Origin::Manual,
+        });
+        Table::new(records.chain(names.iter().copied()))
+    };
+    match build(true) {
+        // Other nodes only display the lists, so names matter more.
+        (_, 1..) => build(false),
+        complete => complete,
+    }
+}
+
+/// The name and the address of each record.
+fn encode<'a>(
+    residents: impl Iterator<Item = (IpAddr, &'a Resident)> + Clone,
+    has_whole_lists: bool,
+) -> Vec<(String, IpAddr)> {
+    let lists = PortList::common(residents.clone().flat_map(|(_, it)| it.attached.lists()));
+    let mut listed = BTreeSet::new();
+    let mut records = Vec::new();
+    for (address, resident) in residents {
+        let is_small = records.len() < MAX_REPEATED;
+        let mut add = |network: &str, kind: &str| {
+            records.push((format!("{ESSENTIAL}{network}.{kind}"), address));
         };
-        names.push(format!("{ESSENTIAL}{network}.{kind}"));
-        if access == Access::Internal {
-            names.push(format!("{ESSENTIAL}{network}.{INTERNAL}"));
+        for (network, access) in resident.networks.iter() {
+            let is_attached = resident.attached.contains(network);
+            add(network, if is_attached { ATTACHED } else { SIBLING });
+            if access == Access::Internal {
+                add(network, INTERNAL);
+            }
         }
-        let ports = resident.attached.ports(network);
-        for range in ports.into_iter().flat_map(PortList::ranges) {
-            let label = range.to_string().replace('/', "_");
-            names.push(format!("{ESSENTIAL}{network}.{label}{PORTS_SUFFIX}"));
+        for (network, own) in resident.attached.lists() {
+            // An empty list would have no records.
+            let common = lists.get(network).filter(|it| !it.ranges().is_empty());
+            let is_whole = has_whole_lists && (listed.insert(network) || is_small);
+            let count = if is_whole { usize::MAX } else { 1 };
+            for range in common.unwrap_or(own).ranges().iter().take(count) {
+                let label = range.to_string().replace('/', "_");
+                add(network, &format!("{label}{PORTS_SUFFIX}"));
+            }
         }
     }
-    names
+    records
 }
 
 /// The residents that these records describe. Records of other kinds, such as names, are ignored.
@@ -146,4 +221,54 @@ pub(super) fn parse(name: &str) -> Option<NetworkRecord<'_>> {
     let is_known_kind =
         [ATTACHED, SIBLING, INTERNAL].contains(&kind) || kind.ends_with(PORTS_SUFFIX);
     is_known_kind.then_some(NetworkRecord { network, kind })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The table of 250 named containers, which are spread over networks with 32 ports each.
+    fn crowded_table(networks: u8) -> (Table, usize) {
+        let ports = (8001..8065).step_by(2).join(":");
+        let residents = (0..250).map(|number| {
+            let attached: Networks =
+                format!("shop-production_backend-{}:{ports}", number % networks)
+                    .parse()
+                    .unwrap();
+            let networks = attached.without_ports();
+            (
+                IpAddr::from([10, 32, 0, number]),
+                Resident { attached, networks },
+            )
+        });
+        let residents = Residents::from_iter(residents);
+        let names = residents.keys().map(|&address| Record {
+            name: "web",
+            address,
+            origin: Origin::Alias,
+        });
+        table(
+            &Vec::from_iter(names),
+            residents.iter().map(|(address, it)| (*address, it)),
+        )
+    }
+
+    #[test]
+    fn port_lists_leave_room_for_names() {
+        let (table, excess) = crowded_table(1);
+        assert_eq!(excess, 0);
+        let residents = decode(table.records());
+        assert!(
+            residents
+                .values()
+                .all(|it| it.attached.lists().count() == 1)
+        );
+        assert_eq!(
+            lists(&residents)["shop-production_backend-0"]
+                .ranges()
+                .len(),
+            32
+        );
+        assert_eq!(crowded_table(250).1, 0);
+    }
 }

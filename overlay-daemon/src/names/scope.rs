@@ -11,6 +11,7 @@ use ipam::DEFAULT_NAMESPACE;
 use itertools::Itertools;
 use names::Index;
 
+use super::directory::Content;
 use super::residents::{self, Resident};
 
 /// Record name suffix for names outside the default network.
@@ -34,6 +35,8 @@ pub enum Viewer {
         /// The container's Nomad namespace. `None` if the container is not a Nomad job, or is in
         /// the default namespace.
         namespace: Option<String>,
+        /// The container's own addresses. Empty unless it is a local resident.
+        addresses: Vec<IpAddr>,
     },
 }
 
@@ -95,14 +98,14 @@ pub(super) fn is_reserved(name: &str) -> bool {
 
 impl Viewer {
     /// The addresses of a name within the domain.
-    pub fn addresses(&self, index: &Index, name: &str) -> Vec<IpAddr> {
-        self.resolve(index, self.meanings(name))
+    pub fn addresses(&self, names: &Content, name: &str) -> Vec<IpAddr> {
+        self.resolve(names, name, self.meanings(name))
     }
 
     /// Resolves a name that lacks the domain. In the default network, a name with a dot is taken to
     /// be outside the cluster.
-    pub fn addresses_of_short_name(&self, index: &Index, name: &str) -> Vec<IpAddr> {
-        self.resolve(index, self.short_meanings(name))
+    pub fn addresses_of_short_name(&self, names: &Content, name: &str) -> Vec<IpAddr> {
+        self.resolve(names, name, self.short_meanings(name))
     }
 
     /// Whether `name`, a short name without our domain, belongs to a container on a node that is
@@ -170,20 +173,36 @@ impl Viewer {
             .filter(|scoped| !is_reserved(scoped.name))
     }
 
-    /// The addresses of all these names, without duplicates.
+    /// The best addresses for the `meanings` of `name`, without duplicates.
     fn resolve<'a>(
         &self,
-        index: &Index,
-        names: impl Iterator<Item = ScopedName<'a>>,
+        names: &Content,
+        name: &str,
+        meanings: impl Iterator<Item = ScopedName<'a>>,
     ) -> Vec<IpAddr> {
-        let addresses = names.flat_map(|scoped| match self {
+        let index = &names.index;
+        let addresses = meanings.flat_map(|scoped| match self {
             Self::Container {
                 namespace: Some(namespace),
                 ..
             } => addresses_for_namespace(index, scoped, namespace),
             _ => index.addresses(&scoped.record_name()),
         });
-        addresses.unique().collect()
+        let mut addresses = addresses.unique().collect();
+        // `NAME.NETWORK` asks for all of that network's containers.
+        let is_qualified = name
+            .rsplit_once('.')
+            .is_some_and(|(_, last)| self.sees(last));
+        if let Self::Container {
+            networks,
+            addresses: own,
+            ..
+        } = self
+            && !is_qualified
+        {
+            addresses = names.prefer_closest(networks, own, addresses);
+        }
+        names.prefer_unlimited(addresses)
     }
 }
 

@@ -153,7 +153,6 @@ impl StoredDirectory {
 mod tests {
     use names::{Origin, Record};
 
-    use super::super::residents::{self, Resident};
     use super::*;
     use crate::core::Context;
 
@@ -184,10 +183,6 @@ mod tests {
         };
         assert!(is_written_at_once(&["web".into()]));
         assert!(!is_written_at_once(&["db".into()]));
-        let resident = Resident {
-            networks: "shop".parse().unwrap(),
-            attached: "shop".parse().unwrap(),
-        };
-        assert!(is_written_at_once(&residents::encode(&resident)));
+        assert!(is_written_at_once(&["-.shop.-attached".into()]));
     }
 }

@@ -5,11 +5,10 @@
 
 use std::convert::Infallible;
 use std::io;
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use cni::admission;
-use names::{Origin, Record, Table};
+use names::Table;
 use node_api::config::Config;
 use node_api::state_files;
 use tracing::debug;
@@ -80,17 +79,8 @@ impl OwnResidents {
 
 /// The table with the records for the networks of the residents, and no names.
 fn table_of(leases: &Leases) -> Table {
-    let mut names: Vec<(String, IpAddr)> = Vec::new();
-    for (address, local) in leases.residents.iter() {
-        for name in residents::encode(&local.resident) {
-            names.push((name, *address));
-        }
-    }
-    let records = names.iter().map(|(name, address)| Record {
-        name,
-        address: *address,
-        origin: Origin::Manual,
-    });
-    let (table, _excess) = Table::new(records);
+    let local = leases.residents.iter();
+    let (table, _excess) =
+        residents::table(&[], local.map(|(address, it)| (*address, &it.resident)));
     table
 }

@@ -67,7 +67,6 @@ impl Compilation {
             let chains = [&rules.egress, &rules.ingress]
                 .map(|chains| chains.get(&address).map_or("", |chain| chain.as_str()));
             let port = BridgePort {
-                address,
                 class: chains.join("-"),
                 local: Arc::clone(local),
             };
@@ -161,8 +160,8 @@ fn for_compiler(Resident { networks, attached }: &Resident) -> isolation::Reside
         is_in_default: networks.contains(DEFAULT),
         attached: others(attached),
         ports: attached
-            .names()
-            .filter_map(|name| Some((name.to_owned(), attached.ports(name)?.clone())))
+            .lists()
+            .map(|(name, list)| (name.to_owned(), list.clone()))
             .collect(),
         is_attached_to_default: attached.contains(DEFAULT),
         is_internal: networks.are_internal(),

@@ -17,7 +17,7 @@ use cni_plugins::disconnection;
 use node_api::config::Config;
 use node_api::{Problem, overlay_addresses};
 use node_host::tables::NETWORKS_TABLE;
-use policy::isolation::{NO_COMMON_NETWORK, PORT_NOT_ALLOWED, Topology};
+use policy::isolation::{PORT_NOT_ALLOWED, Topology};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::debug;
@@ -287,7 +287,7 @@ impl<H: Host> EventLoop<H> {
         let ports = self.compilation.ports();
         let isolation = &mut self.compilation.isolation;
         self.ledger.commit(|| {
-            kernel.write_rules(fixed_inputs, isolation.rules(), &changes)?;
+            kernel.write_rules(fixed_inputs, isolation, &changes)?;
             kernel.write_ports(ports, isolation)?;
             self.host
                 .set_open_pairs(Some(isolation.take_pair_changes()));
@@ -362,7 +362,7 @@ impl<H: Host> EventLoop<H> {
                 let mut reason = isolation.port_refusal(source, destination, port);
                 // Even if this node's rules don't object to the port, the port list on the
                 // destination's node may refuse it.
-                if matches!(reason, None | Some(NO_COMMON_NETWORK))
+                if reason.is_none()
                     && self.directory.read().allows_port(source, destination, port) == Some(false)
                 {
                     reason = Some(PORT_NOT_ALLOWED);

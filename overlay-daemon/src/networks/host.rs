@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use netlink::conntrack::{self, Addresses};
-use netlink::nft::Table;
+use netlink::nft::{Table, Transaction};
 use policy::isolation::PairChanges;
 
 use crate::core::State;
@@ -28,6 +28,9 @@ pub(super) trait Host: Clone {
         table: Table,
         on_drift: impl Fn() + Send + 'static,
     ) -> netlink::Result<Self::Table>;
+
+    /// Commits changes to dynamic sets. An error stops none of the later ones.
+    fn commit_each(&self, transactions: impl Iterator<Item = Transaction>) -> netlink::Result<()>;
 
     /// The addresses of all interfaces.
     fn own_addresses(&self) -> netlink::Result<BTreeSet<IpAddr>>;
@@ -77,6 +80,15 @@ impl Host for LinuxHost {
         on_drift: impl Fn() + Send + 'static,
     ) -> netlink::Result<KernelTable> {
         self.monitor.manage(table, on_drift)
+    }
+
+    fn commit_each(&self, transactions: impl Iterator<Item = Transaction>) -> netlink::Result<()> {
+        let mut handle = netlink::nft::Handle::new()?;
+        let mut outcome = Ok(());
+        for transaction in transactions {
+            outcome = outcome.and(handle.commit(&transaction));
+        }
+        outcome
     }
 
     fn own_addresses(&self) -> netlink::Result<BTreeSet<IpAddr>> {

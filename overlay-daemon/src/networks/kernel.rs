@@ -6,21 +6,23 @@
 use std::sync::Arc;
 
 use itertools::Itertools;
-use netlink::nft::Element;
+use netlink::nft::{Element, Key, Transaction};
 use node_host::tables::NETWORKS_TABLE;
+use policy::Changes;
 use policy::isolation::Isolation;
-use policy::{Changes, RuleSet};
 use tokio::sync::mpsc;
+use tracing::warn;
 
 use super::connections::ConnectionSweeper;
 use super::host::Host;
+use super::port_sets::Lists;
 use super::segment::{self, BridgePort, BridgePorts, Segment};
 use super::table::{self, FixedRuleInputs};
 use crate::nft::ManagedTable;
 
-/// The maximum number of flows per set that are copied when the bridge table is replaced. Copying
-/// more could make the transaction too large.
-const MAX_KEPT_FLOWS: usize = 8192;
+/// The number of flows that one transaction copies into a new bridge table. More could make it too
+/// large.
+const FLOWS_PER_TRANSACTION: usize = 4096;
 
 /// This feature's kernel objects.
 pub(super) struct Kernel<H: Host> {
@@ -28,12 +30,15 @@ pub(super) struct Kernel<H: Host> {
     rules_table: H::Table,
     /// The inputs from which the fixed part of `rules_table` was written.
     fixed_inputs: Option<FixedRuleInputs>,
+    /// The port lists with which `rules_table` was written.
+    lists: Lists,
     /// The table `bridge heddle_networks`.
     segment_table: H::Table,
     /// The content of `segment_table`, or `None` if the table is missing or the last write failed.
     segment: Option<Segment>,
     /// The nflog group for refused packets.
     log_group: u16,
+    host: H,
     pub connections: ConnectionSweeper<H>,
 }
 
@@ -55,6 +60,8 @@ impl<H: Host> Kernel<H> {
         Ok(Self {
             rules_table: manage(NETWORKS_TABLE)?,
             fixed_inputs: None,
+            lists: Lists::new(),
+            host: host.clone(),
             segment_table: manage(segment::TABLE)?,
             segment: None,
             log_group,
@@ -63,14 +70,15 @@ impl<H: Host> Kernel<H> {
     }
 
     /// Updates `inet heddle_networks`, or deletes it if the cluster has no residents. `changes` is
-    /// how `rules` differs from the previous call. After an error, the next call replaces the
+    /// how the rules differ from the previous call. After an error, the next call replaces the
     /// table.
     pub fn write_rules(
         &mut self,
         fixed_inputs: FixedRuleInputs,
-        rules: &RuleSet,
+        isolation: &Isolation,
         changes: &Changes,
     ) -> netlink::Result<()> {
+        let rules = isolation.rules();
         // `known` holds the addresses of all residents, on any node.
         let has_residents = !rules.known.is_empty();
         if !has_residents {
@@ -83,19 +91,22 @@ impl<H: Host> Kernel<H> {
         if can_patch && changes.is_empty() {
             return Ok(());
         }
+        let lists = isolation.port_lists();
         let is_patched = if can_patch {
-            self.rules_table
-                .try_patch(|transaction| table::update(transaction, changes, rules))
+            self.rules_table.try_patch(|transaction| {
+                table::update(transaction, changes, rules, [&self.lists, &lists])
+            })
         } else {
             false
         };
         if !is_patched {
             self.rules_table
                 .replace_with_log(self.log_group, |transaction, log_group| {
-                    table::fill(transaction, &fixed_inputs, rules, log_group);
+                    table::fill(transaction, &fixed_inputs, rules, &lists, log_group);
                 })?;
         }
         self.fixed_inputs = Some(fixed_inputs);
+        self.lists = lists;
         self.connections.follow_rules(rules);
         Ok(())
     }
@@ -119,7 +130,7 @@ impl<H: Host> Kernel<H> {
             self.segment_table.delete()?;
             return Ok(());
         }
-        let new = Segment::new(ports, isolation);
+        let new = Segment::new(ports, isolation.port_lists());
         let is_patched = match &old {
             Some(old) => self
                 .segment_table
@@ -127,24 +138,7 @@ impl<H: Host> Kernel<H> {
             None => false,
         };
         if !is_patched {
-            // Copy the recorded flows to the new table. Otherwise a server's packets would be
-            // refused until its client sends again.
-            let mut flows = Vec::new();
-            for set in segment::FLOW_SETS {
-                // A dump can return an element twice if the set changes meanwhile.
-                let keys = self.segment_table.keys(set)?.into_iter().unique();
-                flows.push((
-                    set,
-                    Vec::from_iter(keys.take(MAX_KEPT_FLOWS).map(Element::from)),
-                ));
-            }
-            self.segment_table
-                .replace_with_log(self.log_group, |transaction, log_group| {
-                    new.fill(transaction, log_group);
-                    for (set, elements) in &flows {
-                        transaction.add_elements(set, elements);
-                    }
-                })?;
+            self.replace_segment(&new)?;
         }
         // Remove refused connections from the fast path a second time. Bridged packets are only
         // filtered by this table, so until it was written, the fast path could cache those
@@ -152,5 +146,41 @@ impl<H: Host> Kernel<H> {
         self.connections.remove_paths(isolation.rules());
         self.segment = Some(new);
         Ok(())
+    }
+
+    /// Replaces the bridge table, and copies its flows. Otherwise a server's packets would be refused
+    /// until its client sends again.
+    fn replace_segment(&mut self, segment: &Segment) -> netlink::Result<()> {
+        let sets: Vec<String> = segment.flow_sets().collect();
+        let mut flows = Vec::new();
+        for set in &sets {
+            let keys = self.segment_table.keys(set)?;
+            flows.extend(keys.into_iter().map(|key| (set.as_str(), key)));
+        }
+        let mut batches = flows.chunks(FLOWS_PER_TRANSACTION);
+        let first = batches.next().unwrap_or_default();
+        self.segment_table
+            .replace_with_log(self.log_group, |transaction, log_group| {
+                segment.fill(transaction, log_group);
+                add_flows(transaction, first);
+            })?;
+        // New flows may fill a set meanwhile, which is no reason to replace the table again.
+        let batches = batches.map(|batch| {
+            let mut transaction = Transaction::new(segment::TABLE);
+            add_flows(&mut transaction, batch);
+            transaction
+        });
+        if let Err(error) = self.host.commit_each(batches) {
+            warn!(%error, "some UDP flows between containers get no replies until their clients send again");
+        }
+        Ok(())
+    }
+}
+
+/// A dump can return a flow twice if the set changes meanwhile.
+fn add_flows(transaction: &mut Transaction, flows: &[(&str, Key)]) {
+    for (set, flows) in &flows.iter().chunk_by(|(set, _)| *set) {
+        let elements = flows.map(|(_, key)| Element::from(key.clone()));
+        transaction.add_missing_elements(set, &Vec::from_iter(elements));
     }
 }

@@ -94,10 +94,12 @@ impl Ledger {
     }
 
     /// Whether the known resident at this address differs from `new` in its port or networks.
+    /// A changed port list does not count, because each node enforces its own.
     /// Always false right after startup, when we only know the addresses from the file.
     fn has_other_interface(&self, address: IpAddr, new: &LocalResident) -> bool {
         self.residents.get(&address).is_some_and(|old| {
-            old.port != new.port || old.resident.attached != new.resident.attached
+            old.port != new.port
+                || old.resident.attached.without_ports() != new.resident.attached.without_ports()
         })
     }
 
@@ -108,11 +110,11 @@ impl Ledger {
                 continue;
             }
             let resident = self.residents.get(address);
-            let attached = resident.map(|local| &local.resident.attached);
+            let attached = resident.map(|local| local.resident.attached.without_ports());
             unaware.retain(|node| {
                 let table = tables.get(node);
                 let acknowledged = table.and_then(|table| attached_networks(table, *address));
-                acknowledged.as_ref() != attached
+                acknowledged != attached
             });
         }
     }
@@ -164,7 +166,7 @@ impl Ledger {
 fn attached_networks(table: &Table, address: IpAddr) -> Option<Networks> {
     let records = table.essential_records();
     let mut residents = residents::decode(records.filter(|record| record.address == address));
-    residents.remove(&address).map(|resident| resident.attached)
+    Some(residents.remove(&address)?.attached.without_ports())
 }
 
 /// Replaces the file, or removes it if there are no addresses.

@@ -70,8 +70,13 @@ pub(super) fn check(
     // peers never learn of it. Check only the new addresses for this: other residents may differ
     // from the directory just because their containers are starting or stopping.
     let is_published = |address: &IpAddr| {
-        let published = directory.resident(*address).map(|it| &it.attached);
-        published == local.get(address).map(|it| &it.resident.attached)
+        let published = directory
+            .resident(*address)
+            .map(|it| it.attached.without_ports());
+        published
+            == local
+                .get(address)
+                .map(|it| it.resident.attached.without_ports())
     };
     let is_own = |entry: &&NodeTable| new.addresses.iter().any(|it| entry.owns(*it));
     let mut entries = directory.index.entries().map(|(_, entry)| entry);
@@ -153,6 +158,7 @@ mod tests {
         let resident = Arc::new(LocalResident {
             resident,
             port: String::new(),
+            container: String::new(),
         });
         // Simulate a container that is stopping: it is still a local resident, but is missing from
         // the directory.

@@ -9,7 +9,7 @@ use names::{NodeTable, Origin};
 use node_api::socket::networks::{ListedContainer, ListedNetwork};
 
 use crate::names::directory::Content;
-use crate::names::residents::{Resident, Residents};
+use crate::names::residents::{self, Resident, Residents};
 use crate::names::scope::ScopedName;
 
 /// The containers of one network, by node and name.
@@ -25,6 +25,7 @@ pub(super) fn networks(directory: &Content) -> Vec<ListedNetwork> {
             .residents()
             .get(node)
             .map_or(&no_residents, Arc::as_ref);
+        let lists = residents::lists(residents);
         for (address, name) in container_names(entry, residents) {
             let resident = residents.get(&address).unwrap_or(&in_default_network);
             for (network, access) in resident.attached.iter() {
@@ -36,9 +37,13 @@ pub(super) fn networks(directory: &Content) -> Vec<ListedNetwork> {
                             name: name.clone(),
                             node: node.to_owned(),
                             addresses: Vec::new(),
-                            ports: resident.attached.ports(network).map(|list| {
-                                list.ranges().iter().map(ToString::to_string).collect()
-                            }),
+                            ports: resident
+                                .attached
+                                .ports(network)
+                                .and(lists.get(network).copied())
+                                .map(|list| {
+                                    list.ranges().iter().map(ToString::to_string).collect()
+                                }),
                             internal: access == Access::Internal,
                         });
                 container.addresses.push(address);

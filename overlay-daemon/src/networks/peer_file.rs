@@ -104,8 +104,14 @@ mod tests {
             resident(4, "blog", "blog"),
         ];
         let local = local.map(|(address, resident)| {
-            let port = String::new();
-            (address, Arc::new(LocalResident { resident, port }))
+            (
+                address,
+                Arc::new(LocalResident {
+                    resident,
+                    port: String::new(),
+                    container: String::new(),
+                }),
+            )
         });
         let remote = [
             resident(5, "shop", "shop,wiki"),

@@ -2,18 +2,21 @@
 //! forwards, which netfilter may not see.
 //!
 //! The table matches on bridge ports, so a container's addresses and routes are irrelevant. Bridge
-//! ports whose addresses have the same chains in the compiled rules form a *class*. Each class has
+//! ports whose addresses have the same chains in the compiled rules form a *class*. Each `class` has
 //! nftables sets that list the bridge ports that it may reach.
 //!
 //! Most pairs of bridge ports may connect in both directions or in neither, so their rules need no
 //! state. `one_way` has the rules for pairs that may connect in only one direction. `port_lists`
-//! has the rules for networks that are limited to some TCP, UDP or SCTP ports.
+//! has the rules for networks that are limited to some TCP, UDP or SCTP ports. Both
+//! remember `flows`.
 
+mod class;
+pub(super) mod flows;
 mod one_way;
 mod port_lists;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 use cni::networks::DEFAULT;
@@ -23,9 +26,11 @@ use netlink::nft::{
     Element, Expr, Family, FrameSource, Hook, Key, Table, Transaction, Type, Value,
 };
 use node_host::tables::NETWORKS_TABLE;
-use policy::isolation::{Isolation, NO_COMMON_NETWORK};
+use policy::isolation::NO_COMMON_NETWORK;
 
-pub(super) use self::one_way::FLOW_SETS;
+use self::class::Receiver;
+use self::flows::Flows;
+use super::port_sets::{self, Lists};
 use crate::names::outputs::LocalResident;
 use crate::nft::update_set;
 
@@ -60,8 +65,6 @@ pub(super) type BridgePorts = BTreeMap<String, BridgePort>;
 /// A local resident's bridge port.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct BridgePort {
-    /// One of the resident's addresses.
-    pub address: IpAddr,
     /// The name of the chain for this port's class. The names of the class's sets start with it
     /// too.
     pub class: String,
@@ -94,105 +97,65 @@ impl BridgePort {
     }
 }
 
-/// Which side may open connections between the port that sends a frame and the port that receives
-/// it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Initiator {
-    Either,
-    Sender,
-    Receiver,
-}
-
-impl Initiator {
-    const ALL: [Self; 3] = [Self::Either, Self::Sender, Self::Receiver];
-
-    /// Returns the name of the set that lists the receiving ports for which `self` applies when a
-    /// port of `class` is the sender.
-    fn set(self, class: &str) -> String {
-        match self {
-            Self::Either => class.to_owned(),
-            Self::Sender => format!("{class}-servers"),
-            Self::Receiver => format!("{class}-clients"),
-        }
-    }
-
-    fn verdict(self) -> Expr {
-        match self {
-            Self::Either => Expr::accept(),
-            Self::Sender => Expr::goto(one_way::REQUESTS),
-            Self::Receiver => Expr::goto(one_way::REPLIES),
-        }
-    }
-}
-
 /// The content of the table.
 #[derive(Debug, Default)]
 pub(super) struct Segment {
     pub ports: Arc<BridgePorts>,
-    classes: BTreeSet<String>,
-    lists: port_lists::Lists,
+    /// Each class with the limited networks of its containers.
+    classes: BTreeMap<String, Vec<String>>,
+    lists: Lists,
     /// The port names in each nftables set, by set name.
     sets: BTreeMap<String, BTreeSet<String>>,
 }
 
 impl Segment {
-    /// Asks the compiled rules which classes reach each other.
-    pub fn new(ports: Arc<BridgePorts>, isolation: &Isolation) -> Self {
-        // The rules treat all residents of a class alike, so one address stands for each class.
-        let examples: BTreeMap<&String, IpAddr> = ports
-            .values()
-            .map(|port| (&port.class, port.address))
-            .collect();
-        let may_connect = |source, destination| isolation.refusal(source, destination).is_none();
+    pub fn new(ports: Arc<BridgePorts>, lists: Lists) -> Self {
+        let is_limited = |network: &str| lists.contains_key(network);
+        let by_class = ports.iter().into_group_map_by(|(_, port)| &port.class);
+        // All residents of a class have the same networks, so one stands for the class.
+        let example = |members: &[(_, &BridgePort)]| Arc::clone(&members[0].1.local);
+        let mut classes = BTreeMap::new();
         let mut sets: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-        for (&class, &sender) in &examples {
-            let mut initiators = BTreeMap::new();
-            for (&other, &receiver) in &examples {
-                let initiator = match (may_connect(sender, receiver), may_connect(receiver, sender))
-                {
-                    (true, true) => Initiator::Either,
-                    (true, false) => Initiator::Sender,
-                    (false, true) => Initiator::Receiver,
-                    (false, false) => continue,
-                };
-                initiators.insert(other, initiator.set(class));
-            }
-            for (name, port) in ports.iter() {
-                if let Some(set) = initiators.get(&port.class) {
-                    sets.entry(set.clone()).or_default().insert(name.clone());
+        for (&class, senders) in &by_class {
+            let sender = &example(senders).resident;
+            let limited = sender.networks.names().filter(|it| is_limited(it));
+            classes.insert(class.clone(), limited.map(str::to_owned).collect());
+            for receivers in by_class.values() {
+                let receiver = &example(receivers).resident;
+                let forth = sender.reach(receiver, is_limited);
+                for relation in Receiver::of(forth, receiver.reach(sender, is_limited)) {
+                    let names = receivers.iter().map(|(name, _)| (*name).clone());
+                    sets.entry(relation.set(class)).or_default().extend(names);
                 }
             }
         }
-        let lists = isolation.port_lists();
         for (name, port) in ports.iter() {
-            let resident = &port.local.resident;
-            let is_limited = |network: &&str| lists.contains_key(*network);
-            let clients = resident
-                .networks
-                .names()
-                .filter(is_limited)
-                .map(port_lists::clients);
-            let servers = resident
-                .attached
-                .names()
-                .filter(is_limited)
-                .map(port_lists::servers);
+            let networks = port.local.resident.networks.names();
+            let members = networks
+                .filter(|it| is_limited(it))
+                .map(port_lists::members);
             let closed: &[&str] = match port.default_network() {
                 DefaultNetwork::Attached => &[],
                 DefaultNetwork::OnOtherInterface => &[CLOSED, SIBLINGS],
                 DefaultNetwork::Absent => &[CLOSED],
             };
             let closed = closed.iter().map(ToString::to_string);
-            for set in clients.chain(servers).chain(closed) {
+            for set in members.chain(closed) {
                 sets.entry(set).or_default().insert(name.clone());
             }
         }
         Self {
             lists,
-            classes: examples.into_keys().cloned().collect(),
+            classes,
             ports,
             sets,
         }
+    }
+
+    /// The names of the sets that remember flows.
+    pub fn flow_sets(&self) -> impl Iterator<Item = String> {
+        let all = port_lists::flows(&self.lists).chain([Flows::General]);
+        all.flat_map(Flows::sets)
     }
 
     /// Adds the whole content to an empty table. `log_group` is `None` if the kernel cannot log
@@ -202,8 +165,9 @@ impl Segment {
         transaction.add_set(CLOSED, Type::InterfaceName);
         transaction.add_set(SIBLINGS, Type::InterfaceName);
         transaction.add_chain_with_rules(REFUSE, None, refuse_rules(log_group));
+        flows::define_overflows(transaction);
         one_way::add(transaction, refuse);
-        port_lists::add_chains(transaction);
+        port_lists::add_portless_chain(transaction);
         transaction.add_chain_with_rules(FROM_CLOSED, None, from_closed_rules());
         transaction.add_chain_with_rules(TO_CLOSED, None, to_closed_rules());
         transaction.add_chain_with_rules(FORWARD, Some(FORWARD_HOOK), forward_rules());
@@ -212,24 +176,27 @@ impl Segment {
         self.update(transaction, &Self::default());
     }
 
-    /// Adds the operations that turn `old` into `self`. Elements refer to the classes' chains, so
-    /// new classes are added first and old ones are deleted last.
+    /// Adds the operations that turn `old` into `self`. Elements refer to the classes' chains, and
+    /// those to the networks' chains, so new chains are added first and old ones are deleted last.
     pub fn update(&self, transaction: &mut Transaction, old: &Self) {
-        for class in self.classes.difference(&old.classes) {
-            transaction.add_regular_chain(class);
-            for initiator in Initiator::ALL {
-                if initiator == Initiator::Receiver {
-                    // Jump to the port lists before the rule for replies. That rule's chain refuses
-                    // every new connection, even to a port number that a list allows.
-                    transaction.add_rule(class, Expr::jump(port_lists::CHAIN), None);
+        port_sets::update(transaction, &old.lists, &self.lists, |transaction| {
+            port_lists::write(transaction, &old.lists, &self.lists);
+            for (name, limited) in &self.classes {
+                if !old.classes.contains_key(name) {
+                    class::add(transaction, name, limited);
                 }
-                let set = initiator.set(class);
-                transaction.add_set(&set, Type::InterfaceName);
-                let rule = Expr::output_interface_in_set(&set).then(initiator.verdict());
-                transaction.add_rule(class, rule, None);
             }
-        }
-        port_lists::update(transaction, &old.lists, &self.lists);
+            self.update_elements(transaction, old);
+            for name in old.classes.keys() {
+                if !self.classes.contains_key(name) {
+                    class::delete(transaction, name);
+                }
+            }
+            port_lists::delete_unused(transaction, &old.lists, &self.lists);
+        });
+    }
+
+    fn update_elements(&self, transaction: &mut Transaction, old: &Self) {
         let empty = BTreeSet::new();
         for set in old.sets.keys().merge(self.sets.keys()).dedup() {
             let [old, new] = [old, self].map(|segment| segment.sets.get(set).unwrap_or(&empty));
@@ -242,14 +209,6 @@ impl Segment {
             ..Key::interface(port).into()
         };
         update_set(transaction, CLASSES, &old.jumps(), &self.jumps(), jump);
-        port_lists::delete_sets(transaction, &old.lists, &self.lists);
-        for class in old.classes.difference(&self.classes) {
-            transaction.flush_chain(class);
-            transaction.delete_chain(class);
-            for initiator in Initiator::ALL {
-                transaction.delete_set(&initiator.set(class));
-            }
-        }
     }
 
     /// The content of the map `CLASSES`: each port's name with its class.

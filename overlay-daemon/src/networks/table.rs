@@ -20,7 +20,8 @@ use node_host::resolver_files::DNS_PORT;
 use policy::isolation::{INTERNAL_NETWORK, NO_COMMON_NETWORK, is_network_rule};
 use policy::{Changes, RuleSet};
 
-use crate::enforcement::compiled::{self, DENY};
+use super::port_sets::{self, Lists, Ports};
+use crate::enforcement::compiled::{self, DENY, Dialect};
 use crate::nft::{AddressSet, log_limit};
 
 /// The addresses of all residents.
@@ -43,6 +44,14 @@ const CHAINS: [(&str, Option<Hook>); 8] = [
     (DOCKER_QUERIES, Some(Hook::OUTPUT)),
     (HOST_SOURCES, Some(Hook::EARLY_SNAT_POSTROUTING)),
 ];
+
+const DIALECT: Dialect = Dialect {
+    is_final: is_network_rule,
+    ports: |ranges| {
+        let groups = Ports::group(ranges.iter().map(|it| (it.protocol, it.first..=it.last)));
+        groups.iter().map(Ports::as_destination).collect()
+    },
+};
 
 /// The destinations that do not leave a link: fe80::/16 for unicast, and ff02::/16 for multicast.
 const LINK_SCOPES: [Ipv6Network; 2] = [
@@ -69,12 +78,15 @@ pub(super) fn fill(
     transaction: &mut Transaction,
     node: &FixedRuleInputs,
     rules: &RuleSet,
+    lists: &Lists,
     log_group: Option<u16>,
 ) {
     for (name, hook) in CHAINS {
         transaction.add_chain(&Chain { name, hook });
     }
-    compiled::add(transaction, rules, is_network_rule);
+    port_sets::update(transaction, &Lists::new(), lists, |transaction| {
+        compiled::add(transaction, rules, DIALECT);
+    });
     RESIDENTS.define(transaction);
     RESIDENTS.update(transaction, &BTreeSet::new(), &rules.known);
 
@@ -132,9 +144,17 @@ fn add_deny_rules(transaction: &mut Transaction, node: &FixedRuleInputs, log_gro
     }
 }
 
-/// Adds the operations for `changes` to the transaction. `rules` is the new rule set.
-pub(super) fn update(transaction: &mut Transaction, changes: &Changes, rules: &RuleSet) {
-    compiled::update(transaction, changes, rules, is_network_rule);
+/// Adds the operations for `changes` to the transaction. `rules` is the new rule set, and `old` and `new`
+/// are the port lists before and after.
+pub(super) fn update(
+    transaction: &mut Transaction,
+    changes: &Changes,
+    rules: &RuleSet,
+    [old, new]: [&Lists; 2],
+) {
+    port_sets::update(transaction, old, new, |transaction| {
+        compiled::update(transaction, changes, rules, DIALECT);
+    });
     RESIDENTS.update(transaction, &changes.removed_known, &changes.added_known);
 }
 

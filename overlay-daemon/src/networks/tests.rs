@@ -12,7 +12,7 @@ use cni::network_residents;
 use ipnetwork::IpNetwork;
 use names::{NodeTable, Origin, Record};
 use netlink::conntrack::Addresses;
-use netlink::nft::{Key, Table};
+use netlink::nft::{Key, Table, Transaction};
 use nix::errno::Errno;
 use node_api::Node;
 use node_api::config::Config;
@@ -39,7 +39,7 @@ use crate::nft::fake::{FakeTable, Write};
 const OWN_ADDRESS: [u8; 4] = [192, 0, 2, 1];
 const OUTSIDER: [u8; 4] = [198, 51, 100, 1];
 
-/// The last byte of a resident's address, and its networks: `ATTACHED`, or `ATTACHED/ALL` if they
+/// The last byte of a resident's address, and its networks: `ATTACHED`, or `ATTACHED of ALL` if they
 /// differ.
 type ResidentSpec = (u8, &'static str);
 
@@ -107,6 +107,13 @@ impl Host for FakeHost {
         }
         rest.drift_callbacks.push(Box::new(on_drift));
         Ok(self.table(table).clone())
+    }
+
+    fn commit_each(&self, transactions: impl Iterator<Item = Transaction>) -> netlink::Result<()> {
+        for transaction in transactions {
+            self.segment.commit(Write::Patch, &transaction)?;
+        }
+        Ok(())
     }
 
     fn own_addresses(&self) -> netlink::Result<BTreeSet<IpAddr>> {
@@ -211,6 +218,7 @@ impl TestNode {
             let local_resident = LocalResident {
                 resident: resident(networks),
                 port: format!("{prefix}{host}"),
+                container: String::new(),
             };
             local.insert(ip(1, host), Arc::new(local_resident));
         }
@@ -286,7 +294,7 @@ fn cidr(node: u8) -> IpNetwork {
 }
 
 fn resident(networks: &str) -> Resident {
-    let (attached, all) = networks.split_once('/').unwrap_or((networks, networks));
+    let (attached, all) = networks.split_once(" of ").unwrap_or((networks, networks));
     Resident {
         attached: attached.parse().unwrap(),
         networks: all.parse().unwrap(),
@@ -375,7 +383,19 @@ async fn after_a_boot_the_rules_are_applied_before_the_loop_runs() {
 #[tokio::test(start_paused = true)]
 async fn patches_produce_the_same_table_as_a_replacement() {
     let node = TestNode::running_with(&[(2, "shop")]).await;
-    let steps: [&[ResidentSpec]; 4] = [
+    let steps: [&[ResidentSpec]; 8] = [
+        &[(2, "shop:80:443"), (3, "shop:80:443"), (4, "dns:53/udp")],
+        &[
+            (2, "shop:80:443:53/udp"),
+            (3, "shop:80:443:53/udp"),
+            (4, "dns:80:443"),
+        ],
+        &[
+            (2, "shop:80"),
+            (3, "shop:443"),
+            (4, "dns:80:443 of dns,shop"),
+        ],
+        &[(2, "shop"), (3, "shop:1:3:5/sctp:7/sctp")],
         &[(2, "shop"), (3, "shop")],
         &[(2, "shop"), (3, "shop"), (4, "blog")],
         &[(2, "blog"), (4, "blog"), (5, "blog,heddle")],
@@ -389,6 +409,23 @@ async fn patches_produce_the_same_table_as_a_replacement() {
         assert_eq!(node.host.rules.content(), fresh.host.rules.content());
         assert_eq!(node.host.segment.content(), fresh.host.segment.content());
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replaced_bridge_table_keeps_all_flows() {
+    let node = TestNode::running_with(&[(2, "dns:53/udp")]).await;
+    let flow = |port| Key::flow((ip(1, 3), port).into(), (ip(1, 2), 53).into());
+    let flows: Vec<_> = (0..10_000).map(|port| flow(port).into()).collect();
+    node.host
+        .segment
+        .tamper(|it| it.add_elements("flows4-dns", &flows));
+    node.host.report_drift();
+    settle().await;
+    assert_eq!(node.host.segment.writes()[0], Write::Replace);
+    assert_eq!(
+        node.host.segment.clone().keys("flows4-dns").unwrap().len(),
+        10_000
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -632,7 +669,7 @@ async fn a_reused_address_counts_as_new() {
     assert_eq!(node.admission_time(2, "shop").await, 300, "another port");
     node.set_local_with_ports("other", &[(2, "blog")]);
     assert_eq!(node.admission_time(2, "blog").await, 300, "another network");
-    node.set_local_with_ports("other", &[(2, "blog/blog,wiki")]);
+    node.set_local_with_ports("other", &[(2, "blog of blog,wiki")]);
     assert_eq!(
         node.admission_time(2, "blog").await,
         0,
@@ -643,7 +680,7 @@ async fn a_reused_address_counts_as_new() {
 #[tokio::test(start_paused = true)]
 async fn an_interface_in_the_default_network_waits_for_no_peer() {
     let node = TestNode::running_with_peer().await;
-    node.set_local(&[(2, "heddle/heddle,shop")]);
+    node.set_local(&[(2, "heddle of heddle,shop")]);
     assert_eq!(node.admission_time(2, "heddle").await, 0);
     assert_eq!(node.ledger_file().unwrap(), r#"{"10.32.1.2":[]}"#);
 }
@@ -786,7 +823,7 @@ async fn other_networks_need_the_source_check_and_a_matching_lease() {
 
 #[tokio::test(start_paused = true)]
 async fn the_driver_learns_the_peers_of_a_container_with_several_interfaces() {
-    let node = TestNode::running_with(&[(2, "shop/blog,shop")]).await;
+    let node = TestNode::running_with(&[(2, "shop of blog,shop")]).await;
     node.set_residents_of(2, &[(2, "shop")]);
     settle().await;
     let residents = network_residents::read(&node.config.run_dir).unwrap();
@@ -801,7 +838,7 @@ async fn a_failed_write_of_the_peer_file_is_repeated() {
     let node = TestNode::new();
     let file = node.config.run_dir.join(network_residents::FILE);
     fs::create_dir(&file).unwrap();
-    node.set_local(&[(2, "shop/blog,shop")]);
+    node.set_local(&[(2, "shop of blog,shop")]);
     node.start().await;
     // Until then, a sweep of the connections may cause another round.
     sleep(Duration::from_secs(60)).await;

@@ -95,7 +95,7 @@ impl FakeTable {
         set.cloned().unwrap_or_default()
     }
 
-    fn commit(&self, write: Write, transaction: &Transaction) -> netlink::Result<()> {
+    pub fn commit(&self, write: Write, transaction: &Transaction) -> netlink::Result<()> {
         let mut state = self.lock();
         let was_intact = std::mem::take(&mut state.is_intact);
         if let Some(errno) = state.failures.pop() {

@@ -94,7 +94,7 @@ pub(super) fn fill(
         transaction.add_chain(&Chain { name, hook });
     }
     grants::add_sets(transaction);
-    compiled::add(transaction, rules, compiled::NO_FINAL_RULES);
+    compiled::add(transaction, rules, compiled::POLICIES);
     for (chain, rule) in fixed_rules(network) {
         transaction.add_rule(chain, rule, None);
     }

@@ -97,7 +97,7 @@ impl<T: ManagedTable> TableWriter<T> {
                     table::change_known(transaction, operation, known.difference(written));
                 }
                 table::UNSELECTED.update(transaction, &were_unselected, &self.unselected);
-                compiled::update(transaction, changes, rules, compiled::NO_FINAL_RULES);
+                compiled::update(transaction, changes, rules, compiled::POLICIES);
                 grants::change(transaction, &grants);
             });
             if is_patched {

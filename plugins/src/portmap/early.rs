@@ -13,6 +13,7 @@ use std::borrow::Cow;
 
 use base::IpFamily;
 use cni::Call;
+use cni::identity::DOCKER_ID_PREFIX;
 use cni::netavark::{EARLY_ALL, EARLY_IPV4, EARLY_PORTS};
 use netlink::Handle;
 use netlink::nft::{Concatenation, Expr, Hook, KeyPart, Op, Transaction, Type};
@@ -25,8 +26,6 @@ use crate::shared::records::{self, RulePlugin};
 const OUTPUT: &str = "portmap-early-output";
 const DNS_PORT: u16 = 53;
 const PODMAN_BRIDGE_PREFIX: &str = "podman";
-/// Our Docker driver starts its container ids with this prefix.
-const DOCKER_ID_PREFIX: &str = "docker-";
 
 /// Which ports the caller wants to be early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

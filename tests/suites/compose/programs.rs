@@ -2,18 +2,20 @@
 //! No registry is reachable, so they come from this machine, and run in the image of busybox.
 
 use std::collections::BTreeSet;
+use std::fs;
 use std::net::TcpStream;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use lab::docker::IMAGE;
-use lab::failure::ensure_fails_with;
+use lab::failure::{Failure, ensure_fails, ensure_fails_with};
 use lab::guide::blocks;
-use lab::probe::http_request;
+use lab::probe::{http_request, ping_within};
+use lab::resolved::Resolved;
 use lab::{Result, find, wait};
 use serde_json::{Value, json};
 
-use super::site::{Host, Site};
+use super::site::{Host, ROUTER, Site};
 
 /// Where Debian 12 has the server. Its other programs are beside it.
 pub const POSTGRES: &str = "/usr/lib/postgresql/15/bin/postgres";
@@ -81,6 +83,74 @@ pub fn nginx_follows_its_upstreams_on_other_hosts() -> Result {
     expect_pages(&site, front, upstreams)
 }
 
+/// Runs `examples/previews`. The proxy's host has no other container.
+pub fn nginx_on_the_host_serves_previews() -> Result {
+    let site = Site::new(2)?;
+    let [front, back] = &site.hosts[..] else {
+        unreachable!()
+    };
+    let _resolved = Resolved::start(&site.cluster.members[0].node, ROUTER[0])?;
+    let example = find::workspace().join("examples/previews");
+    for (project, file) in [
+        ("proxy", "compose.yaml"),
+        ("proxy", "previews.conf"),
+        ("app", "compose.yaml"),
+    ] {
+        site.write(
+            project,
+            file,
+            &fs::read_to_string(example.join(project).join(file))?,
+        )?;
+    }
+    site.write("proxy", "nginx.conf", NGINX_CONF)?;
+    let mut proxy = service(
+        "nginx -e stderr -c /nginx.conf",
+        &[&mount("nginx")?, "./nginx.conf:/nginx.conf:ro"],
+    );
+    proxy["tmpfs"] = json!(["/tmp", "/var/lib/nginx"]);
+    for (project, services) in [
+        ("proxy", json!({"proxy": proxy})),
+        ("app", json!({"web": web_server(80)})),
+    ] {
+        site.write(
+            project,
+            "compose.override.yaml",
+            &json!({"services": services}).to_string(),
+        )?;
+    }
+    front.compose("proxy", "up --detach")?;
+    let expect = |host: &str, text: &str| {
+        wait::until(wait::TIMEOUT, host, || {
+            let stream = site
+                .router()
+                .run(|| TcpStream::connect((front.addresses[0], 80)))?;
+            let response = http_request(stream, &format!("GET / HTTP/1.1\r\nHost: {host}"))?;
+            ensure!(response.contains(text), "{response}");
+            Ok(())
+        })
+    };
+    for project in ["pr-7", "pr-8", "secret"] {
+        back.compose("app", &format!("-p {project} up --detach"))?;
+    }
+    for project in ["pr-7", "pr-8"] {
+        let id = back
+            .docker
+            .run(&format!("exec {project}-web-1 busybox hostname"))?;
+        expect(&format!("{project}.preview.example"), &id)?;
+    }
+    expect("pr-9.preview.example", "502")?;
+    expect("secret.preview.example", "404")?;
+    let format = "{{range.NetworkSettings.Networks}}{{.IPAddress}}{{end}}";
+    let other = back
+        .docker
+        .run(&format!("inspect --format {format} pr-8-web-1"))?;
+    let inside = back.docker.network_of("pr-7-web-1")?;
+    ensure_fails(
+        ping_within(&inside, other.parse()?, Duration::from_millis(300)),
+        Failure::TimedOut,
+    )
+}
+
 /// No label names the port, so Traefik takes the one that Docker's API shows.
 pub fn traefik_finds_the_port() -> Result {
     let site = Site::new(1)?;
@@ -143,7 +213,7 @@ pub fn postgresql_admits_clients_by_name() -> Result {
 }
 
 /// A service that runs a command of the shell.
-fn service(command: &str, volumes: &[&str]) -> Value {
+pub fn service(command: &str, volumes: &[&str]) -> Value {
     json!({
         "image": IMAGE,
         "command": ["/bin/sh", "-c", command],
@@ -153,7 +223,7 @@ fn service(command: &str, volumes: &[&str]) -> Value {
 }
 
 /// Serves its host name, which is the short id of its container.
-fn web_server(port: u16) -> Value {
+pub fn web_server(port: u16) -> Value {
     let page = "busybox mkdir -p /www; busybox hostname >/www/index.html";
     service(
         &format!("{page}; exec busybox httpd -f -h /www -p {port}"),
@@ -167,7 +237,7 @@ fn mount(program: &str) -> Result<String> {
     Ok(format!("{}:/bin/{program}:ro", path.display()))
 }
 
-fn network() -> Value {
+pub fn network() -> Value {
     json!({"driver": "heddle", "ipam": {"driver": "heddle"}})
 }
 

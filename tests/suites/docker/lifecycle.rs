@@ -100,7 +100,7 @@ impl Site {
         )?;
         wait::until(wait::TIMEOUT, "end of the containers", || {
             let links = sh(member.node.space(), "ip -o link show type veth")?;
-            ensure!(!links.contains(": veth"), "{links}");
+            ensure!(!links.replace("vethdns", "").contains(": veth"), "{links}");
             Ok(())
         })?;
         let mut docker = Docker::new(&member.node, release)?;

@@ -145,14 +145,29 @@ pub fn routing_rule_of_a_vpn_does_not_take_the_cluster() -> Result {
     wait_for_rules(0)
 }
 
-/// The bridge then has the operational state UNKNOWN.
-pub fn resolved_learns_the_zone_with_the_first_container() -> Result {
+/// The bridge is first missing, then in the operational state UNKNOWN, and then without a carrier.
+pub fn resolved_knows_the_zone_with_and_without_containers() -> Result {
     let mut cluster = single_node_with_names()?;
     let resolved = Resolved::start(&cluster.members[0].node, "192.0.1.1")?;
     start(&mut cluster)?;
-    cluster.members[0].add_pod_with_args("web", "IgnoreUnknown=1;K8S_POD_NAME=web")?;
-    wait::until(wait::TIMEOUT, "the name", || {
-        resolved.control("query web.heddle.internal")
-    })
-    .map(drop)
+    let member = &mut cluster.members[0];
+    let expect_answer = |name: &str, link: &str| {
+        wait::until(wait::TIMEOUT, link, || {
+            let servers = resolved.control(&format!("dns {link}"))?;
+            ensure!(servers.contains("10.32."), "{servers}");
+            resolved
+                .control(&format!("query --cache=no {name}.heddle.internal"))
+                .map(drop)
+        })
+    };
+    expect_answer("hosts", "vethdns.heddle")?;
+    let web = member.add_pod_with_args("web", "IgnoreUnknown=1;K8S_POD_NAME=web")?;
+    expect_answer("web", "cbr0")?;
+    member.delete_pod(&web.pod)?;
+    expect_answer("hosts", "vethdns.heddle")?;
+    member.stop(false)?;
+    member.heddle("cleanup").ok()?;
+    let links = sh(member.node.space(), "ip link show")?;
+    ensure!(!links.contains("vethdns.heddle"), "{links}");
+    Ok(())
 }

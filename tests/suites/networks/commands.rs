@@ -1,11 +1,13 @@
 //! Names, the commands that show networks, and invalid input.
 
+use std::net::IpAddr;
+
 use anyhow::ensure;
-use lab::Result;
 use lab::failure::ensure_fails_with;
 use lab::inspect::{ruleset, sh};
 use lab::overlay::Member;
 use lab::probe::dns::Client;
+use lab::{Result, wait};
 use serde_json::Value;
 
 use super::boundaries::expect_datagram;
@@ -287,5 +289,35 @@ pub fn hosts_have_names_and_ignored_names_are_reported() -> Result {
         found.sort();
         assert_eq!(format!("{found:?}"), expected);
     }
+    Ok(())
+}
+
+/// Two previews share the network `public`.
+pub fn own_project_wins_and_free_addresses_are_named() -> Result {
+    let cluster = cluster("")?;
+    let (first, second) = (&cluster.members[0], &cluster.members[1]);
+    let mut all = Containers::default();
+    all.connect(first, "a-web", "a,public")?;
+    all.connect(second, "a-api", "a,public")?;
+    all.connect(second, "b-api", "b,public")?;
+    all.connect(first, "proxy", "public")?;
+    let (own, other) = (all["a-api"].ipv4(), all["b-api"].ipv4());
+    let expect = |client: &str, name: &str, expected: &[IpAddr]| {
+        wait::until(wait::TIMEOUT, name, || {
+            let mut found = all[client].resolve(name)?;
+            found.sort();
+            ensure!(found == expected, "{client}: {found:?}");
+            Ok(())
+        })
+    };
+    expect("proxy", "api", &[own, other])?;
+    expect("a-web", "api.public", &[own, other])?;
+    expect("a-web", "api", &[own])?;
+    expect("a-api", "api", &[own, other])?;
+    expect("a-web", "api.heddle.internal", &[own])?;
+
+    all.disconnect("a-api", "a,public")?;
+    let trace = first.heddle(&format!("trace web {own}:80")).output()?;
+    ensure!(trace.stdout.contains("it is not leased"), "{trace:?}");
     Ok(())
 }

@@ -227,7 +227,7 @@ impl Container {
         })
     }
 
-    fn resolve(&self, name: &str) -> Result<Vec<IpAddr>> {
+    pub fn resolve(&self, name: &str) -> Result<Vec<IpAddr>> {
         Client::new(self.space(), self.gateways()[0])?.resolve(&format!("{name}."))
     }
 

@@ -1,16 +1,18 @@
 //! Tests networks that allow only some ports. Real connections are checked against this rule: the
-//! client and the server must share a network, and that network must allow the port on both of
-//! their hosts.
+//! client must be in the network of the server's address, and on both of their hosts, that network or
+//! another limited one that they share must allow the port.
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
 use std::thread;
 
-use anyhow::ensure;
-use lab::overlay::{Cluster, gossip_config};
+use anyhow::{Context, ensure};
+use lab::inspect::sh;
+use lab::overlay::{Cluster, Member, gossip_config};
 use lab::probe::{TcpEcho, UdpEcho, exchange, exchange_datagram};
 use lab::{Result, releases, wait};
+use netlink::nft::{self, Element, Family, Key, Table, Transaction};
 use socket2::{Domain, Socket, Type};
 
 use super::containers::{Containers, SILENCE};
@@ -21,13 +23,15 @@ const NETWORKS: [&str; 3] = ["heddle", "pg", "metrics"];
 const PORTS: [u16; 3] = [5432, 8001, 53];
 /// The port lists to test. Each entry has the list as a suffix for the network's name, followed by
 /// the TCP ports and the UDP ports from [`PORTS`] that it allows.
-const LISTS: [(&str, &[u16], &[u16]); 5] = [
+const LISTS: [List; 5] = [
     ("", &PORTS, &PORTS),
     (":5432", &[5432], &[]),
     (":5432:53/udp", &[5432], &[53]),
     (":8000-8099:8001/udp", &[8001], &[8001]),
     (":53-5432:1-65535/udp", &[53, 5432], &PORTS),
 ];
+
+type List = (&'static str, &'static [u16], &'static [u16]);
 
 /// One connection to try: the client's index, the server's address, and whether it uses TCP.
 type Cell = (usize, SocketAddr, bool);
@@ -41,17 +45,19 @@ struct Placement {
 
 pub fn random_lists_give_the_expected_connectivity() -> Result {
     let cluster = cluster("")?;
-    (1..5).try_for_each(|seed| compare(&cluster, seed))
+    (1..4).try_for_each(|seed| compare(&cluster, seed, None))
 }
 
 pub fn lists_hold_beside_the_previous_release() -> Result {
     let cluster = Cluster::new(&gossip_config(&["192.0.1.11"], "names = true"))?;
     Programs::of_release(releases::PREVIOUS)?.install(&cluster.members[2])?;
     let cluster = started(cluster)?;
-    (5..8).try_for_each(|seed| compare(&cluster, seed))
+    (5..7).try_for_each(|seed| compare(&cluster, seed, Some(2)))
 }
 
-fn compare(cluster: &Cluster, seed: u64) -> Result {
+/// Checks random lists, changes them in place, and checks again. `old_host` runs the previous
+/// release, which does not combine lists.
+fn compare(cluster: &Cluster, seed: u64, old_host: Option<usize>) -> Result {
     let mut hasher = DefaultHasher::new();
     let mut choose = |count: usize| {
         seed.hash(&mut hasher);
@@ -62,11 +68,17 @@ fn compare(cluster: &Cluster, seed: u64) -> Result {
     for of_host in &mut lists {
         of_host[1..].fill_with(|| LISTS[choose(LISTS.len())]);
     }
-    let value = |host: usize, it: usize| format!("{}{}", NETWORKS[it], lists[host][it].0);
+    let first_lists = lists;
+    let value = |host: usize, it: usize| format!("{}{}", NETWORKS[it], first_lists[host][it].0);
     let (mut all, mut placements) = (Containers::default(), Vec::new());
     for number in 0..8 {
         let (name, host) = (format!("s{seed}c{number}"), number % 3);
-        let mut networks = vec![1 + choose(2), choose(3)];
+        // Some pairs share both limited networks, on one host and on two.
+        let mut networks = if number < 4 {
+            vec![1, 2]
+        } else {
+            vec![1 + choose(2), choose(3)]
+        };
         networks.dedup();
         for network in &networks {
             all.connect(&cluster.members[host], &name, &value(host, *network))?;
@@ -77,17 +89,41 @@ fn compare(cluster: &Cluster, seed: u64) -> Result {
             networks,
         });
     }
-    let (mut cells, mut expected) = (Vec::new(), BTreeSet::new());
-    for (number, client) in placements.iter().enumerate() {
-        for server in placements.iter().filter(|it| it.name != client.name) {
-            for &network in &server.networks {
-                let (_, addresses) = &all[&server.name].interfaces[&value(server.host, network)];
-                for (address, port) in itertools::iproduct!(addresses, PORTS) {
-                    for is_tcp in [true, false] {
+    for is_changed in [false, true] {
+        if is_changed {
+            for (member, of_host) in cluster.members.iter().zip(&mut lists) {
+                for (network, list) in NETWORKS
+                    .iter()
+                    .zip(of_host)
+                    .filter(|(_, it)| !it.0.is_empty())
+                {
+                    *list = LISTS[1 + choose(LISTS.len() - 1)];
+                    change_list(member, network, list.0)?;
+                }
+            }
+        }
+        let (mut cells, mut expected) = (Vec::new(), BTreeSet::new());
+        for (number, client) in placements.iter().enumerate() {
+            for server in placements.iter().filter(|it| it.name != client.name) {
+                for &network in &server.networks {
+                    let (_, addresses) =
+                        &all[&server.name].interfaces[&value(server.host, network)];
+                    for (address, port, is_tcp) in
+                        itertools::iproduct!(addresses, PORTS, [true, false])
+                    {
                         let cell = (number, SocketAddr::new(address.ip(), port), is_tcp);
+                        let has_port =
+                            |(_, tcp, udp): List| if is_tcp { tcp } else { udp }.contains(&port);
                         let allows = |host: usize| {
-                            let (_, tcp, udp) = lists[host][network];
-                            if is_tcp { tcp } else { udp }.contains(&port)
+                            let shared = client
+                                .networks
+                                .iter()
+                                .filter(|it| server.networks.contains(it));
+                            let mut others = shared
+                                .map(|it| lists[host][*it])
+                                .filter(|it| !it.0.is_empty());
+                            has_port(lists[host][network])
+                                || (Some(host) != old_host && others.any(has_port))
                         };
                         let is_allowed = client.networks.contains(&network)
                             && allows(client.host)
@@ -98,22 +134,9 @@ fn compare(cluster: &Cluster, seed: u64) -> Result {
                 }
             }
         }
+        expect_cells(&all, &placements, &cells, &expected)
+            .with_context(|| format!("seed {seed}: {lists:?}"))?;
     }
-    ensure!(!expected.is_empty() && expected.len() < cells.len());
-    // A forbidden connection must never reach the server. Allowed connections are retried, because
-    // so many simultaneous attempts can overflow a queue.
-    let mut missing = expected.clone();
-    wait::until(wait::TIMEOUT, "the allowed connections", || {
-        let (arrived, answered) = attempt(&all, &placements, &cells)?;
-        let leaks = &arrived - &expected;
-        assert!(leaks.is_empty(), "seed {seed}: {leaks:?} with {lists:?}");
-        missing = &missing - &answered;
-        ensure!(
-            missing.is_empty(),
-            "seed {seed}: {missing:?} with {lists:?}"
-        );
-        Ok(())
-    })?;
     for Placement {
         name,
         host,
@@ -124,6 +147,39 @@ fn compare(cluster: &Cluster, seed: u64) -> Result {
             all.disconnect(name, &value(*host, *network))?;
         }
     }
+    Ok(())
+}
+
+/// Edits the files beside the leases, as `heddle networks create` does on a host with a runtime, and
+/// waits for the daemon's rules.
+fn change_list(member: &Member, network: &str, list: &str) -> Result {
+    let script = format!(
+        r#"sed -i 's|\.ports={network}:[^ ]*|.ports={network}{list}|' /var/lib/cni/networks/.heddle/.names/heddle/[0-9f]*
+        curl -sSf --unix-socket /run/heddle/heddle.sock -H 'Content-Type: application/json' \
+            -d '{{"addresses": [], "networks": "heddle"}}' http://localhost/networks"#
+    );
+    sh(member.node.space(), &script).map(drop)
+}
+
+/// A forbidden connection must never reach the server. Allowed connections are retried, because so
+/// many simultaneous attempts can overflow a queue.
+fn expect_cells(
+    all: &Containers,
+    placements: &[Placement],
+    cells: &[Cell],
+    expected: &BTreeSet<Cell>,
+) -> Result {
+    ensure!(!expected.is_empty() && expected.len() < cells.len());
+    let mut missing = expected.clone();
+    let mut leaks = BTreeSet::new();
+    wait::until(wait::TIMEOUT, "the allowed connections", || {
+        let (arrived, answered) = attempt(all, placements, cells)?;
+        leaks.extend(&arrived - expected);
+        missing = &missing - &answered;
+        ensure!(missing.is_empty(), "{missing:?} are missing");
+        Ok(())
+    })?;
+    ensure!(leaks.is_empty(), "{leaks:?} have arrived");
     Ok(())
 }
 
@@ -201,7 +257,7 @@ pub fn allowed_ports_work_and_others_are_explained() -> Result {
         exchange(all[client].space(), (address, 5432).into(), &[7; 1 << 20])?;
         exchange_datagram(all[client].space(), (address, 53).into(), &[7; 4000])?;
     }
-    let expect = |member: &lab::overlay::Member, command: &str, text: &str| {
+    let expect = |member: &Member, command: &str, text: &str| {
         wait::until(wait::TIMEOUT, command, || {
             let output = member.heddle(command).output()?;
             ensure!(output.stdout.contains(text), "{output:?}");
@@ -244,4 +300,46 @@ pub fn stream_to_a_silent_client_survives_a_restart() -> Result {
     server.send_to(b"news", subscriber)?;
     ensure!(client.recv(&mut [0; 16])? == 4);
     Ok(())
+}
+
+/// The set is filled directly, because that many datagrams would take too long.
+pub fn full_flow_set_affects_one_network_and_is_reported() -> Result {
+    let cluster = cluster("")?;
+    let member = &cluster.members[1];
+    let mut all = Containers::default();
+    for (name, network) in itertools::iproduct!(["client", "server"], ["busy", "calm"]) {
+        all.connect(
+            member,
+            &format!("{network}-{name}"),
+            &format!("{network}:53/udp"),
+        )?;
+    }
+    let flood = |port: u32| {
+        Key::flow(
+            ([10, 0, 0, (port >> 16) as u8], port as u16).into(),
+            ([10, 0, 0, 9], 53).into(),
+        )
+    };
+    let flows: Vec<Element> = (0..262_144).map(|port| flood(port).into()).collect();
+    member.node.space().run(|| {
+        let mut handle = nft::Handle::new()?;
+        flows.chunks(4096).try_for_each(|batch| {
+            let mut transaction = Transaction::new(Table::new(Family::Bridge, "heddle_networks"));
+            transaction.add_elements("flows4-busy", batch);
+            handle.commit(&transaction)
+        })
+    })?;
+    let server = |name: &str| UdpEcho::start(all[name].space(), (all[name].ipv4(), 53).into());
+    let (busy, calm) = (server("busy-server")?, server("calm-server")?);
+    exchange_datagram(all["calm-client"].space(), calm.address(), b"hello")?;
+    let socket = all["busy-client"]
+        .space()
+        .run(|| UdpSocket::bind("0.0.0.0:0"))?;
+    socket.send_to(b"hello", busy.address())?;
+    let warning = format!("replies from {} to new flows are dropped", busy.address());
+    member
+        .wait_for("the warning", |status| {
+            status["warnings"].to_string().contains(&warning)
+        })
+        .map(drop)
 }

@@ -85,7 +85,7 @@ pub fn running_containers(config: &Config) -> Option<Vec<RunningContainer>> {
             !conf
                 .attachment
                 .container_id
-                .starts_with(docker_driver::ID_PREFIX)
+                .starts_with(cni::identity::DOCKER_ID_PREFIX)
         })
         .unique_by(|conf| conf.netns.clone());
     for conf in of_other_runtimes {

@@ -6,7 +6,7 @@ use std::path::Path;
 use cni::files;
 use itertools::Itertools;
 use netlink::Link;
-use node_api::names::{DEVICE, DEVICES};
+use node_api::names::{DEVICE, DEVICES, IDLE_DNS_LINKS};
 
 use super::context::Context;
 use super::problem::NodeProblem;
@@ -34,7 +34,8 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
         Err(error) => return Some(vec![NodeProblem::unknown("interfaces", error)]),
     };
     let bridge = &context.config.bridge;
-    own_links.retain(|link| DEVICES.contains(&link.name.as_str()) || link.name == *bridge);
+    let names = [DEVICES, IDLE_DNS_LINKS].concat();
+    own_links.retain(|link| names.contains(&link.name.as_str()) || link.name == *bridge);
     let problems = [
         network_manager(&own_links, bridge),
         networkd(&own_links),

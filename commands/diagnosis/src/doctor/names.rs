@@ -1,6 +1,8 @@
 //! Resolves a name from another node in each running container and on the host, using the server
 //! that a program there would ask.
 
+mod namesakes;
+
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr};
 use std::thread;
@@ -17,6 +19,7 @@ use node_api::socket::names::{ListedName, NameState, PATH};
 use node_api::socket::networks::{self, ListedNetwork};
 use node_host::resolver_files::{DNS_PORT, configured_servers};
 
+use self::namesakes::Namesakes;
 use super::containers::{RunningContainer, fetch, running_containers};
 use super::context::Context;
 use super::problem::NodeProblem;
@@ -58,6 +61,13 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
             break;
         }
     }
+    let namesakes = Namesakes::new(&status.node, &records, &networks);
+    problems.extend(
+        containers
+            .iter()
+            .filter_map(|it| examine_namesakes(config, it, &namesakes))
+            .take(LISTED),
+    );
     problems.truncate(LISTED);
     problems.extend(examine_host(config, best_record));
     Some(problems)
@@ -120,6 +130,28 @@ fn examine_container(
     Some(NodeProblem::warning(subject, cause, remedy))
 }
 
+/// Warns if Docker's resolver, which answers before Heddle is asked, picks a container of another
+/// project.
+fn examine_namesakes(
+    config: &Config,
+    container: &RunningContainer,
+    namesakes: &Namesakes,
+) -> Option<NodeProblem> {
+    if container.name_server != docker_driver::RESOLVER {
+        return None;
+    }
+    namesakes.of(&container.name).find_map(|namesake| {
+        let query = || resolve(container.name_server, namesake.name, IpFamily::of(namesake.address));
+        let answer = container.netns.run(query).ok()?.ok()?;
+        let (name, stranger, meant) = (namesake.name, namesake.container, namesake.closer);
+        answer.contains(&namesake.address).then(|| NodeProblem::warning(
+            format!("container {}", container.name),
+            format!("Docker resolves {name} to {stranger}, although {meant} shares more networks with it"),
+            format!("use {name}.{}, or take {stranger} off the shared network", config.names_domain),
+        ))
+    })
+}
+
 /// Explains why the container cannot resolve `name`, which is one form of `record`'s name. Returns
 /// `None` if it resolves.
 fn failure_in(container: &RunningContainer, name: &str, record: &ListedName) -> Option<String> {
@@ -128,7 +160,7 @@ fn failure_in(container: &RunningContainer, name: &str, record: &ListedName) -> 
         .netns
         .run(|| resolve(container.name_server, name, family))
     {
-        Ok(Ok(())) => return None,
+        Ok(Ok(_)) => return None,
         Ok(Err(query_error)) => query_error.to_string(),
         Err(netns_error) => netns_error.to_string(),
     };
@@ -160,9 +192,9 @@ fn examine_host(config: &Config, record: &ListedName) -> Option<NodeProblem> {
     ))
 }
 
-/// Sends one query from the calling thread's network namespace. Succeeds if the server returns an
+/// Sends one query from the calling thread's network namespace. Fails unless the server returns an
 /// address in `family`.
-fn resolve(server: IpAddr, name: &str, family: IpFamily) -> io::Result<()> {
+fn resolve(server: IpAddr, name: &str, family: IpFamily) -> io::Result<Vec<IpAddr>> {
     let kind = family.choose(RecordType::A, RecordType::AAAA);
     let mut query = Message::query();
     query.metadata.recursion_desired = true;
@@ -178,12 +210,13 @@ fn resolve(server: IpAddr, name: &str, family: IpFamily) -> io::Result<()> {
             _ => io::Error::other(format!("{server}: {error}")),
         })?;
     let response = Message::from_vec(&buffer[..length]).map_err(io::Error::other)?;
-    let has_address = response
+    let answers = response
         .answers
         .iter()
-        .any(|record| record.record_type() == kind);
-    if has_address {
-        return Ok(());
+        .filter(|it| it.record_type() == kind);
+    let addresses: Vec<_> = answers.filter_map(|it| it.data.ip_addr()).collect();
+    if !addresses.is_empty() {
+        return Ok(addresses);
     }
     Err(io::Error::other(format!(
         "{server} has no address for it ({})",

@@ -128,6 +128,6 @@ fn differing_ports(network: &ListedNetwork) -> Option<NodeProblem> {
             "its ports differ, so the stricter list applies: {}",
             lists.format("; ")
         ),
-        "create it with the same options on all hosts",
+        "give it the same list on all hosts, with `heddle provision --network`",
     ))
 }

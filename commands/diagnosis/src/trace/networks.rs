@@ -41,7 +41,9 @@ pub async fn apply_networks(
     let is_to_gateway =
         status.is_some_and(|status| status.pod_cidrs.iter().any(|cidr| gateway(*cidr) == dst));
     let is_dns_query = is_to_gateway && packet.port == Some(DNS_PORT);
-    if !leaves_pod || is_dns_query {
+    // The rules count a free address as part of the default network, which would mislead.
+    let is_vacant = trace.hops.iter().any(|hop| hop.kind == HopKind::Vacancy);
+    if !leaves_pod || is_dns_query || is_vacant {
         return;
     }
     if may_have_networks()
@@ -101,7 +103,7 @@ async fn ask_for_refusal(config: &Config, src: IpAddr, dst: IpAddr, packet: Pack
                 "{PORT_NOT_ALLOWED}: the networks that {src} shares with {dst} do not list {}",
                 port.as_deref().unwrap_or("packets without a port")
             ),
-            "trace to one of the ports that `heddle networks` shows, or create the network again with this port",
+            "trace to one of the ports that `heddle networks` shows, or add this port with `heddle provision --network`",
         ),
         Ok(Some(INTERNAL_NETWORK)) => refusing.lost(
             format!("{src} is only in an {INTERNAL_NETWORK}"),

@@ -202,11 +202,11 @@ impl Tracer<'_> {
             PodState::Interface(port) => {
                 self.pass_peer_interface(name, &format!("port of {dst}"), HopKind::Delivery, port)?
             }
-            PodState::NotLeased => self.pass(pod.clone().lost(
+            PodState::NotLeased => self.pass(pod.clone().with_kind(HopKind::Vacancy).lost(
                 format!("no {workload} of {name} has {dst}: it is not leased"),
                 format!("heddle pods on {name} lists the addresses of its {workload}s"),
             ))?,
-            PodState::LeaseOnly => self.pass(pod.clone().lost(
+            PodState::LeaseOnly => self.pass(pod.clone().with_kind(HopKind::Vacancy).lost(
                 format!(
                     "no {workload} of {name} has {dst}: its lease remains from a deleted {workload}"
                 ),

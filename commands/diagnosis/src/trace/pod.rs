@@ -9,7 +9,7 @@ use node_host::leases::leases;
 
 use super::lookup::TraceEnd;
 use super::reject_route;
-use super::result::{Counters, Hop, LinkId, LinkNetns};
+use super::result::{Counters, Hop, HopKind, LinkId, LinkNetns};
 use super::tracer::{Step, Tracer, route_target};
 use crate::pods::recreate_remedy;
 
@@ -177,7 +177,7 @@ impl Tracer<'_> {
             Ok(_) => "it is not leased".to_owned(),
             Err(error) => error.to_string(),
         };
-        let hop = Hop::new("node", format!("pod {dst}"), "");
+        let hop = Hop::new("node", format!("pod {dst}"), "").with_kind(HopKind::Vacancy);
         self.end_at(hop.lost(
             format!("no {workload} of this node has {dst}: {reason}"),
             "heddle doctor",

@@ -106,7 +106,10 @@ fn insert_hops(hops: &mut Vec<Hop>, policy_hops: Vec<Hop>) {
     for policy_hop in policy_hops {
         // If the trace has no hop on that node, the policy's hop comes last.
         let last_before = hops.iter().rposition(|hop| {
-            let is_after = matches!(hop.kind, HopKind::Delivery | HopKind::OwnVxlan);
+            let is_after = matches!(
+                hop.kind,
+                HopKind::Delivery | HopKind::OwnVxlan | HopKind::Vacancy
+            );
             hop.place == policy_hop.place && !is_after
         });
         let position = last_before.map_or(hops.len(), |last| last + 1);

@@ -170,6 +170,8 @@ pub(super) enum HopKind {
     Outside,
     /// A policy, network or guard that is known to refuse the packet.
     Refusal,
+    /// A destination that no pod has.
+    Vacancy,
     /// The loss of a probe, which no kernel object explains.
     Probe,
     Other,

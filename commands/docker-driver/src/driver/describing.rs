@@ -25,6 +25,21 @@ impl Driver {
         found.is_some()
     }
 
+    /// Sets only the names of the container's endpoints that have no description yet.
+    pub fn name(&self, inspection: &Inspection) -> Result<(), Error> {
+        // A stopped container's endpoints have an empty id, which matches none of ours.
+        for id in inspection.endpoint_ids() {
+            let is_unnamed = |it: &Endpoint| it.has_id(id) && it.details.description.is_none();
+            if let Some(_locked) = self.lock_container(is_unnamed)
+                && let Some(endpoint) = self.find(is_unnamed)
+                && let Some(description) = inspection.description(id)
+            {
+                self.host.store_names(&endpoint, &description.names)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Applies the names and ports that Docker's API reports for a container, skipping any that are
     /// already correct.
     pub fn describe(&self, inspection: &Inspection) -> Result<(), Error> {

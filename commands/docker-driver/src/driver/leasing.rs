@@ -11,21 +11,19 @@ use ipnetwork::IpNetwork;
 use netlink::Mac;
 
 use super::Driver;
-use crate::addresses::Claim;
 use crate::endpoint::Endpoint;
 use crate::error::Error;
 use crate::protocol::{NewEndpoint, PoolId};
 
-/// A RequestAddress call, with what the driver has found out about its network and container.
+/// A RequestAddress call, with what the driver has found out about its container.
 #[derive(Debug)]
 pub struct LeaseRequest {
     pub mac: Mac,
     pub pool: PoolId,
     /// The `--ip` or `--ip6` address.
     pub wanted: Option<IpAddr>,
-    /// The pool's network, if it is known.
-    pub networks: Option<Networks>,
-    pub claim: Claim,
+    /// Whose previous addresses the endpoint gets; `None` if the container is new or unknown.
+    pub holder: Option<String>,
 }
 
 impl Driver {
@@ -95,9 +93,8 @@ impl Driver {
             (None, wanted) => {
                 let mut endpoint = Endpoint::new(mac, request.pool);
                 endpoint.request(wanted.as_slice());
+                endpoint.set_holder(request.holder.clone());
                 let pools = self.pools.lock();
-                let vacancies = self.vacancies(request.pool, request.networks.as_ref());
-                endpoint.set_holder(vacancies.grant(&request.claim));
                 self.add(&mut endpoint)?;
                 drop(pools);
                 self.save_new(&endpoint)?;

@@ -9,20 +9,18 @@ use tracing::warn;
 use super::Driver;
 use crate::addresses::{self, Vacancies};
 use crate::endpoint::Endpoint;
-use crate::protocol::PoolId;
 
 impl Driver {
-    pub fn vacancies(&self, pool: PoolId, networks: Option<&Networks>) -> Vacancies {
+    pub fn vacancies(&self, networks: &Networks) -> Vacancies {
         let memory = self.host.memory();
         let endpoints = self.endpoints.lock();
         let leased: HashSet<IpAddr> = endpoints.values().flat_map(Endpoint::leased).collect();
-        Vacancies::new(&memory, pool, networks, &leased)
+        Vacancies::new(&memory, networks, &leased)
     }
 
     /// Records the endpoint's addresses under the name of its container.
     pub(super) fn remember(&self, endpoint: &Endpoint) {
-        let record = addresses::record(endpoint);
-        if let Err(error) = self.host.remember(Vec::from_iter(record)) {
+        if let Err(error) = self.host.remember(addresses::records(endpoint).collect()) {
             warn!(%error, "a container's addresses may change at its next start");
         }
     }
@@ -42,7 +40,7 @@ impl Driver {
             }
             records.extend(addresses::slot_record(&pool, slot));
         }
-        records.extend(endpoints.iter().filter_map(addresses::record));
+        records.extend(endpoints.iter().flat_map(addresses::records));
         if records.is_empty() {
             return;
         }

@@ -31,6 +31,14 @@ async fn run(docker: &mut FakeDocker, name: &str, network: &str, options: Value)
     docker.addresses(name, network)
 }
 
+/// Writes a container's file as dockerd does, whose `data-root` must be the state directory.
+fn write_file_of_docker(docker: &FakeDocker, id: &str, content: &Value) {
+    let directory = docker.state_dir().join("containers").join(id);
+    std::fs::create_dir_all(&directory).unwrap();
+    std::fs::write(directory.join("new"), content.to_string()).unwrap();
+    std::fs::rename(directory.join("new"), directory.join("config.v2.json")).unwrap();
+}
+
 #[tokio::test]
 async fn single_starts_are_identified_through_the_api() {
     for network in ["heddle", "shop"] {
@@ -71,16 +79,79 @@ async fn names_and_fixed_macs_need_no_api() {
 }
 
 #[tokio::test]
-async fn guess_at_boot_is_the_address_that_the_network_has_used_last() {
+async fn at_boot_only_a_sole_candidate_gets_an_old_address() {
     let mut docker = with_networks(&["blog", "shop"]).await;
-    run(&mut docker, "job", "shop", json!({})).await;
-    docker.disconnect("job", "shop").await;
-    let app = run(&mut docker, "app", "shop", json!({})).await;
-    run(&mut docker, "wiki", "blog", json!({})).await;
-    docker.disconnect("app", "shop").await;
-    docker.disconnect("wiki", "blog").await;
+    docker.write_settings(&json!({"data-root": docker.state_dir()}));
+    let containers = [
+        ("db", "shop"),
+        ("app", "shop"),
+        ("wiki", "blog"),
+        ("removed", "blog"),
+    ];
+    for (name, _) in &containers[..3] {
+        write_file_of_docker(&docker, name, &json!({"Name": format!("/{name}")}));
+    }
+    let mut before = Vec::new();
+    for (name, network) in containers {
+        before.push(run(&mut docker, name, network, json!({})).await);
+        docker.disconnect(name, network).await;
+    }
     docker.start_driver();
-    assert_eq!(docker.start("app", "shop").await, app);
+    for (name, network) in &containers[..2] {
+        assert!(
+            !before.contains(&docker.start(name, network).await),
+            "{name}"
+        );
+    }
+    assert_eq!(docker.start("wiki", "blog").await, before[2]);
+}
+
+#[tokio::test]
+async fn new_container_that_starts_at_the_same_time_prevents_a_guess() {
+    for (network, is_certain) in [("shop", false), ("blog", true)] {
+        let mut docker = with_networks(&["shop"]).await;
+        let before = run(&mut docker, "db", "shop", json!({})).await;
+        docker.disconnect("db", "shop").await;
+        let rival = json!({"Names": ["new"], "NetworkSettings": {"Networks": {network: {}}}});
+        docker.state().also_starting = Some(rival);
+        assert_eq!(docker.start("db", "shop").await == before, is_certain);
+    }
+}
+
+#[tokio::test]
+async fn networks_that_are_created_in_parallel_get_their_own_pools() {
+    let docker = FakeDocker::new();
+    let create = async |name: &str, delay| {
+        let pool = docker.call("IpamDriver.RequestPool", json!({})).await;
+        tokio::time::sleep(std::time::Duration::from_millis(delay)).await;
+        docker
+            .call("NetworkDriver.CreateNetwork", json!({"NetworkID": name}))
+            .await;
+        let pool = pool["PoolID"].as_str().unwrap().parse().unwrap();
+        let pools = docker.handler.as_ref().unwrap().driver.pools.lock();
+        assert_eq!(pools.network(pool).unwrap(), name);
+    };
+    tokio::join!(create("front", 30), create("back", 10), create("side", 20));
+}
+
+#[tokio::test]
+async fn names_come_from_dockers_files_while_its_api_is_silent() {
+    let mut docker = FakeDocker::new();
+    docker.write_settings(&json!({"data-root": docker.state_dir()}));
+    let upkeep = docker.handler.as_ref().unwrap().upkeep.clone();
+    tokio::spawn(async move { match upkeep.name_early().await {} });
+    let address = docker.start("m1", "heddle").await[0];
+    let networks =
+        json!({"heddle": {"EndpointID": docker.endpoint_id("m1", "heddle"), "Aliases": ["mongo"]}});
+    let file = json!({"ID": "1", "Name": "/m1", "Config": {"Hostname": "h"}, "NetworkSettings": {"Networks": networks}});
+    write_file_of_docker(&docker, "1", &file);
+    docker
+        .wait_for("the names", |host| {
+            host.names
+                .get(&address)
+                .is_some_and(|it| it == &["m1", "mongo", "h"])
+        })
+        .await;
 }
 
 #[tokio::test]
@@ -120,7 +191,7 @@ async fn running_container_of_an_older_driver_is_recorded() {
 }
 
 #[tokio::test]
-async fn slots_of_release_0_3_go_to_the_next_containers() {
+async fn slots_of_release_0_3_become_records() {
     let recorded = include_str!(
         "../../../../tests/fixtures/releases/0b3aa207/docker/var/lib/heddle/docker-addresses.json"
     );
@@ -137,14 +208,6 @@ async fn slots_of_release_0_3_go_to_the_next_containers() {
     let memory = docker.host.state().memory.clone();
     let migrated = memory.records().iter().map(|it| &it.addresses);
     assert_eq!(json!(Vec::from_iter(migrated)), json!(slots));
-
-    let slots = json!({"10.32.0.0/22": [["10.32.0.9"], ["10.32.0.7"]]});
-    let stored = json!({"taken": recorded["taken"], "slots": slots});
-    std::fs::write(&file, stored.to_string()).unwrap();
-    docker.start_driver();
-    for (name, address) in [("db", "10.32.0.9"), ("app", "10.32.0.7")] {
-        assert_eq!(docker.start(name, "heddle").await[0].to_string(), address);
-    }
     let stored: Value = serde_json::from_slice(&std::fs::read(file).unwrap()).unwrap();
     assert_eq!(stored, json!({"taken": recorded["taken"]}));
 }

@@ -51,6 +51,8 @@ pub struct DockerState {
     pub sends_names: bool,
     /// The container that is being started. Docker holds its lock, so API requests about it hang.
     starting: Option<String>,
+    /// Another container that is being started, as it appears in the list.
+    pub also_starting: Option<Value>,
     subscriber: Option<mpsc::UnboundedSender<Value>>,
 }
 
@@ -319,7 +321,8 @@ impl DockerState {
             ["containers", list] if list.starts_with("json?") => {
                 let is_stopped = |it: &&Value| it["NetworkSettings"]["Networks"] == json!({});
                 let stopped = self.containers.values().filter(is_stopped);
-                Some(stopped.map(|it| json!({"Names": [it["Name"]]})).collect())
+                let listed = stopped.map(|it| json!({"Names": [it["Name"]]}));
+                Some(listed.chain(self.also_starting.clone()).collect())
             }
             ["networks", id @ "docker_gwbridge"] => {
                 Some(json!({"Id": id, "Name": id, "Driver": "bridge"}))
@@ -375,11 +378,15 @@ async fn respond(stream: UnixStream, state: Arc<Mutex<DockerState>>) -> std::io:
         return Ok(());
     }
     let is_unlocked = || {
-        state
-            .lock()
-            .starting
-            .as_deref()
-            .is_none_or(|it| path.split('/').nth(2) != Some(it))
+        let state = state.lock();
+        let other = state
+            .also_starting
+            .as_ref()
+            .and_then(|it| it["Names"][0].as_str());
+        let locked = [state.starting.as_deref(), other];
+        path.split('/')
+            .nth(2)
+            .is_none_or(|it| !locked.contains(&Some(it)))
     };
     until("a container's lock", is_unlocked).await;
     let document = state.lock().document(path);

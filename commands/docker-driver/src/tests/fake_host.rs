@@ -287,6 +287,10 @@ impl Host for FakeHost {
         Ok(())
     }
 
+    fn other_node_with(&self, _: &str) -> Option<String> {
+        None
+    }
+
     fn set_docker_version(&self, _: &str) {}
 
     fn set_gwbridge_link(&self, _: &str) -> bool {

@@ -1,5 +1,5 @@
-//! Finds the name servers given with `podman run --dns`. If a network driver returns a name server,
-//! podman omits the `--dns` servers from the container's resolv.conf. netavark does not pass them
+//! Finds the name servers given with `podman run --dns` or in containers.conf. If a network driver returns a name server,
+//! podman omits these from the container's resolv.conf. netavark does not pass them
 //! to the driver either.
 //!
 //! We can't run `podman inspect`: it would block on a lock that the calling podman process holds.
@@ -14,12 +14,17 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-use super::sqlite;
+use super::{settings, sqlite};
+use crate::files::{self, Limit};
 use crate::{Code, Error, Result};
 
 /// The `CNI_ARGS` key that carries the `--dns` servers, as a comma-separated list.
 pub const CHOSEN_SERVERS: &str = "HEDDLE_CHOSEN_SERVERS";
 const DATABASE: &str = "db.sql";
+/// The database of hosts that were set up before podman 4.8.
+const BOLT_DATABASE: &str = "bolt_state.db";
+/// How a container's configuration begins.
+const CONFIG_START: &str = r#"{"spec":"#;
 /// How long we wait for the database's lock. podman itself gives up after the same time (its
 /// `_busy_timeout`), so a start that podman could still complete doesn't fail here.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(100);
@@ -32,12 +37,28 @@ struct ContainerConfig {
     servers: Vec<IpAddr>,
 }
 
-/// Returns the `--dns` servers of a container.
+/// Returns a container's `--dns` servers, followed by those in containers.conf.
 ///
 /// # Errors
 /// Code 7 if podman's command line has `--dns`, but podman's database cannot be read. Code 11 if
 /// the database stays locked.
 pub fn find(container_id: &str) -> Result<Vec<IpAddr>> {
+    let mut servers = of_container(container_id)?;
+    for server in settings::name_servers() {
+        // A loopback address here is the host's, and not the container's. The mapped form says so.
+        let server = match server {
+            IpAddr::V4(address) if address.is_loopback() => address.to_ipv6_mapped().into(),
+            other if other.is_loopback() => continue,
+            other => other,
+        };
+        if !servers.contains(&server) {
+            servers.push(server);
+        }
+    }
+    Ok(servers)
+}
+
+fn of_container(container_id: &str) -> Result<Vec<IpAddr>> {
     let Some(podman) = podman_process() else {
         return Ok(Vec::new());
     };
@@ -57,9 +78,19 @@ pub fn find(container_id: &str) -> Result<Vec<IpAddr>> {
         Ok(None) | Err(_) => {}
     }
     let command_line = fs::read(podman.join("cmdline")).unwrap_or_default();
+    let command_line = String::from_utf8_lossy(&command_line).replace('=', "\0");
+    let root = command_line
+        .split('\0')
+        .skip_while(|it| *it != "--root")
+        .nth(1);
+    let bolt = settings::static_directory(root).join(BOLT_DATABASE);
+    if let Ok(bytes) = files::read_up_to(&bolt, Limit::Large)
+        && let Some(config) = find_in_bolt(&bytes, container_id)
+    {
+        return Ok(config.servers);
+    }
     // The command that runs in the container may have a `--dns` option of its own, so ignore the
     // option unless its value is an IP address.
-    let command_line = String::from_utf8_lossy(&command_line).replace("--dns=", "--dns\0");
     let mut values = command_line.split("\0--dns\0").skip(1);
     if values.any(|rest| {
         rest.split(['\0', ','])
@@ -67,10 +98,23 @@ pub fn find(container_id: &str) -> Result<Vec<IpAddr>> {
             .is_some_and(|it| it.parse::<IpAddr>().is_ok())
     }) {
         return Err(Error::invalid_config(
-            "--dns cannot be applied, because podman does not store its containers in SQLite: remove the option, or move podman to SQLite",
+            "--dns cannot be applied, because podman's database was not found: remove the option, or move podman to SQLite",
         ));
     }
     Ok(Vec::new())
+}
+
+/// BoltDB stores each value in one piece, and a container's servers never change. So any copy of the
+/// configuration in the file will do.
+fn find_in_bolt(bytes: &[u8], id: &str) -> Option<ContainerConfig> {
+    let text = String::from_utf8_lossy(bytes);
+    let parse = |(start, _)| {
+        let mut parser = serde_json::Deserializer::from_str(&text[start..]);
+        ContainerConfig::deserialize(&mut parser).ok()
+    };
+    text.match_indices(CONFIG_START)
+        .filter_map(parse)
+        .find(|it| it.id == id)
 }
 
 /// The `/proc` directory of our grandparent, the podman process that started netavark.
@@ -95,4 +139,22 @@ fn read_config(podman: &Path, id: &str) -> io::Result<Option<ContainerConfig>> {
     };
     let rows = sqlite::rows_starting_with(&database, id.as_bytes(), LOCK_TIMEOUT)?;
     Ok(rows.iter().find_map(parse))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn configuration_is_found_among_other_bytes() {
+        let file =
+            br#"{"spec":{"cut {"spec":{},"id":"a"}x{"spec":{},"id":"b","dnsServer":["192.0.2.1"]}"#;
+        let file = [b"\xff\0", &file[..], b"\xfe"].concat();
+        assert_eq!(
+            find_in_bolt(&file, "b").unwrap().servers,
+            [IpAddr::from([192, 0, 2, 1])]
+        );
+        assert!(find_in_bolt(&file, "a").unwrap().servers.is_empty());
+        assert!(find_in_bolt(&file, "c").is_none());
+    }
 }

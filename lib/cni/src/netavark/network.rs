@@ -17,6 +17,8 @@ pub const DRIVER: &str = "heddle";
 /// network maps to Heddle's default network.
 const NAME_OPTION: &str = "name";
 pub const CONFLIST_OPTION: &str = "conflist";
+/// podman's default `network_config_dir` for root.
+pub const NETWORKS_DIR: &str = "/etc/containers/networks";
 /// The daemon's conflist, assuming the default `cni_conf_dir`.
 const DEFAULT_CONFLIST: &str = "/etc/cni/net.d/10-heddle.conflist";
 /// Network keys that would have no effect, each with its `podman network create` option.

@@ -10,6 +10,7 @@ use std::path::Path;
 
 use serde_json::Value;
 
+use super::network::NETWORKS_DIR;
 use crate::files;
 use crate::runtime::RuntimeConf;
 
@@ -19,8 +20,6 @@ pub const EARLY_PORTS: &str = "HEDDLE_EARLY_PORTS";
 pub const EARLY_IPV4: &str = "ipv4";
 pub const EARLY_ALL: &str = "all";
 
-/// podman's network definitions.
-const NETWORKS_DIR: &str = "/etc/containers/networks";
 /// The metric of our IPv6 default route, which is the kernel's default.
 const OWN_IPV6_METRIC: u32 = 1024;
 

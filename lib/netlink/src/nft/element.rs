@@ -4,6 +4,7 @@
 //! comment, and optionally a *note*: bytes that a plugin keeps with the element for a later call.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::ops::RangeInclusive;
 
 use ipnetwork::IpNetwork;
 use netlink_packet_core::{
@@ -84,21 +85,36 @@ pub(super) fn attributes(table: Table, set: &str, elements: &[Vec<u8>]) -> Vec<S
 /// Encodes networks as interval elements: each network's first address, and the first address after
 /// it.
 pub(super) fn intervals(networks: &[IpNetwork]) -> Vec<Vec<u8>> {
-    let boundary = |address: IpAddr, flags: SetElementFlags| {
-        let Key(key) = address.into();
+    let bounds = |network: &IpNetwork| {
+        interval(
+            network.network().into(),
+            address_behind(*network).map(Key::from),
+        )
+    };
+    networks.iter().flat_map(bounds).collect()
+}
+
+/// Like [`intervals`], for ranges of ports.
+pub(super) fn port_intervals(ranges: &[RangeInclusive<u16>]) -> Vec<Vec<u8>> {
+    let key = |port: u16| Key(port.to_be_bytes().into());
+    let bounds = |range: &RangeInclusive<u16>| {
+        interval(key(*range.start()), range.end().checked_add(1).map(key))
+    };
+    ranges.iter().flat_map(bounds).collect()
+}
+
+/// An interval without an `end` includes the highest key.
+fn interval(start: Key, end: Option<Key>) -> impl Iterator<Item = Vec<u8>> {
+    let boundary = |Key(key), flags: SetElementFlags| {
         emit(&ListAttribute::Element(vec![
             SetElementAttribute::Key(DataAttribute::Value(key)),
             SetElementAttribute::Flags(flags),
         ]))
     };
-    let mut elements = Vec::new();
-    for network in networks {
-        elements.push(boundary(network.network(), SetElementFlags::empty()));
-        if let Some(end) = address_behind(*network) {
-            elements.push(boundary(end, SetElementFlags::IntervalEnd));
-        }
-    }
-    elements
+    let end = end.map(|end| boundary(end, SetElementFlags::IntervalEnd));
+    [boundary(start, SetElementFlags::empty())]
+        .into_iter()
+        .chain(end)
 }
 
 /// The first address after a network; `None` if the network reaches the end of the address space.

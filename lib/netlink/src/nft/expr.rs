@@ -253,6 +253,16 @@ impl Expr {
         ])
     }
 
+    /// `th sport @SET`.
+    pub fn source_port_in_set(set: &str) -> Self {
+        Self(vec![load_source_port(), is_in_set(set)])
+    }
+
+    /// `th dport @SET`.
+    pub fn destination_port_in_set(set: &str) -> Self {
+        Self(vec![load_destination_port(), is_in_set(set)])
+    }
+
     /// `ip saddr @SET`, or `ip6 saddr`.
     pub fn source_in_set(family: IpFamily, set: &str) -> Self {
         Self::of_family(family).then(Self(vec![

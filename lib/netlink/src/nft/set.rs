@@ -340,6 +340,12 @@ impl Key {
         ip(&self.0)
     }
 
+    /// Parses a key of the type [`Type::Ipv4AddressPort`] or [`Type::Ipv6AddressPort`].
+    pub fn socket_address(&self) -> Option<SocketAddr> {
+        let (address, &[high, low, _, _]) = self.0.split_last_chunk()?;
+        Some((ip(address)?, u16::from_be_bytes([high, low])).into())
+    }
+
     /// A key with the same address twice, which matches packets from an address to itself.
     pub fn pair(address: IpAddr) -> Self {
         Self(Self::from(address).0.repeat(2))

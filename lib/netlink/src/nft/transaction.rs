@@ -6,6 +6,8 @@
 //!
 //! Nothing reaches the kernel before `Handle::commit`.
 
+use std::ops::RangeInclusive;
+
 use base::IpFamily;
 use ipnetwork::IpNetwork;
 use netlink_packet_core::{
@@ -241,6 +243,15 @@ impl Transaction {
     pub fn add_networks(&mut self, set: &str, networks: &[IpNetwork]) {
         let elements = element::intervals(networks);
         self.push_elements(set, &elements, NEW_ELEMENT, NLM_F_CREATE | NLM_F_EXCL);
+    }
+
+    /// Adds a set with these ranges of ports. They must be sorted, and must not overlap.
+    pub fn add_port_set(&mut self, name: &str, ranges: &[RangeInclusive<u16>]) {
+        let (id, key) = (self.next_set_id(), Type::Port);
+        let attributes = Set { name, key }.interval_attributes(self.table, id);
+        self.push_set(NEW_SET, &attributes, name);
+        let elements = element::port_intervals(ranges);
+        self.push_elements(name, &elements, NEW_ELEMENT, NLM_F_CREATE | NLM_F_EXCL);
     }
 
     /// Adds a data map if it does not exist. Equivalent to `nft add map`.

@@ -8,6 +8,10 @@
 //! routes may choose any of the container's addresses. A destination address is only in the
 //! networks to which its own interface is *attached*. An address is *closed* if its interface is
 //! not attached to the default network.
+//!
+//! A network with a port list is *limited*. If only such networks lead to an address, the `Admin`
+//! tier passes the connection on. The `Baseline` tier then accepts the ports of every limited network
+//! that the two containers share. With two steps, the rules don't grow with the pairs of networks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -23,7 +27,7 @@ use crate::cluster_spec::{
 use crate::network;
 use crate::object::{Labels, Pod};
 use crate::policy::cluster_policy_name;
-use crate::rules::ChainRule;
+use crate::rules::{ChainRule, Verdict};
 use crate::spec::LabelSelector;
 
 /// Refusal reason for traffic between containers, or from a client outside the cluster.
@@ -84,14 +88,19 @@ pub struct Topology {
 
 /// Policy priorities; lower values are evaluated first. The numbers feed into the hashes in chain
 /// names. Most packets stay within a network, so that rule comes before the rule for hosts.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, PartialOrd)]
 enum Priority {
     InternalNetwork = 0,
     UnawareHosts = 1,
     UnawareNodes = 2,
     CommonNetwork = 3,
     Hosts = 4,
-    NoCommonNetwork = 5,
+    LimitedNetwork = 5,
+    NoCommonNetwork = 6,
+    // The rest is in the `Baseline` tier.
+    DefaultNetwork = 7,
+    ListedPort = 8,
+    UnlistedPort = 9,
 }
 
 /// The peers of a policy's ingress rule and of its egress rule.
@@ -195,47 +204,76 @@ pub fn policies<'a>(
             ));
         }
     }
-    // Allow each network's containers to reach the addresses that are attached to that network.
     for network in networks {
-        let ranges = lists.get(network).map(PortList::ranges);
-        // Add no rule if the network allows no ports: a rule with an empty port list would allow
-        // everything.
-        if ranges.is_some_and(<[_]>::is_empty) {
-            continue;
-        }
-        let (source, destination) = (network_label(network), attached_label(network));
-        for (subject, peers) in [
-            (&source, Peers::egress(pods(&[&destination]))),
-            (&destination, Peers::ingress(pods(&[&source]))),
-        ] {
-            let mut accepting = policy(
-                Priority::CommonNetwork,
-                subject,
-                &[LOCAL, subject],
-                "Accept",
-                peers,
-            );
-            let ClusterPolicySpec {
-                ingress, egress, ..
-            } = &mut accepting.spec;
-            for rule in ingress.iter_mut().chain(egress).flatten() {
-                rule.protocols = ranges.map(|ranges| ranges.iter().map(protocol).collect());
-            }
-            all.push(accepting);
-        }
+        all.extend(network_policies(network, lists.get(network)));
+    }
+    if !lists.is_empty() {
+        // An interface can be attached to both the default network and a limited one.
+        let name = "default network";
+        all.extend(between(
+            Priority::DefaultNetwork,
+            name,
+            [WITH_DEFAULT, OPEN],
+            "Accept",
+        ));
     }
     all
+}
+
+/// Lets a network's containers reach the addresses that are attached to it.
+fn network_policies(network: &str, list: Option<&PortList>) -> Vec<ClusterNetworkPolicy> {
+    let (member, attached) = (network_label(network), attached_label(network));
+    let ends = [member.as_str(), &attached];
+    let Some(list) = list else {
+        return between(Priority::CommonNetwork, &member, ends, "Accept").into();
+    };
+    let mut all = Vec::from(between(Priority::LimitedNetwork, &member, ends, "Pass"));
+    let name = format!("{member} unlisted");
+    all.extend(between(Priority::UnlistedPort, &name, ends, "Deny"));
+    // A rule with an empty port list would allow everything.
+    if !list.ranges().is_empty() {
+        let name = format!("{member} ports");
+        let peers = Peers::both_directions(pods(&[&member]));
+        let mut listed = policy(
+            Priority::ListedPort,
+            &name,
+            &[LOCAL, &member],
+            "Accept",
+            peers,
+        );
+        let spec = &mut listed.spec;
+        for rule in spec.ingress.iter_mut().chain(&mut spec.egress).flatten() {
+            rule.protocols = Some(list.ranges().iter().map(protocol).collect());
+        }
+        all.push(listed);
+    }
+    all
+}
+
+/// The policies for the local ends of connections from the pods with one label to the pods with
+/// another.
+fn between(
+    priority: Priority,
+    name: &str,
+    [source, destination]: [&str; 2],
+    action: &str,
+) -> [ClusterNetworkPolicy; 2] {
+    [
+        (name.to_owned(), source, Peers::egress(pods(&[destination]))),
+        (
+            format!("{name} attached"),
+            destination,
+            Peers::ingress(pods(&[source])),
+        ),
+    ]
+    .map(|(name, subject, peers)| policy(priority, &name, &[LOCAL, subject], action, peers))
 }
 
 /// The allowed ports of each network that restricts its ports, according to the `local` residents.
 /// If the residents' lists for a network differ, only their intersection is allowed.
 pub fn port_lists<'a>(local: impl Iterator<Item = &'a Resident>) -> BTreeMap<String, PortList> {
-    let mut lists = BTreeMap::<String, PortList>::new();
-    for (network, list) in local.flat_map(|resident| &resident.ports) {
-        let common = lists.get(network).unwrap_or(list).intersection(list);
-        lists.insert(network.clone(), common);
-    }
-    lists
+    let lists = local.flat_map(|resident| &resident.ports);
+    PortList::common(lists.map(|(network, list)| (network.as_str(), list)))
 }
 
 fn protocol(range: &PortRange) -> ClusterProtocol {
@@ -344,24 +382,26 @@ pub fn reason(policy: &ClusterNetworkPolicy) -> &'static str {
         INTERNAL_NETWORK
     } else if priority == Priority::UnawareNodes as i64 {
         UNACKNOWLEDGED
+    } else if priority == Priority::UnlistedPort as i64 {
+        PORT_NOT_ALLOWED
     } else {
         NO_COMMON_NETWORK
     }
 }
 
-/// Whether this is a per-network rule in a local resident's chain. The other end's chain allows
+/// Whether this is a network's accepting rule in a local resident's chain. The other end's chain allows
 /// everything that such a rule allows, so the kernel doesn't need to evaluate that chain.
 pub fn is_network_rule(rule: &ChainRule) -> bool {
     let prefix = cluster_policy_name(&network_label(""));
-    rule.policy.starts_with(&*prefix)
+    rule.verdict == Verdict::Allow && rule.policy.starts_with(&*prefix)
 }
 
+/// The label of a network's containers. The names of the network's policies start with it too.
 fn network_label(name: &str) -> String {
     format!("network {name}")
 }
 
-/// The label of addresses that are attached to a network. It starts with [`network_label`], so that
-/// [`is_network_rule`] recognises both labels.
+/// The label of addresses that are attached to a network.
 fn attached_label(name: &str) -> String {
     format!("{} attached", network_label(name))
 }
@@ -396,10 +436,15 @@ fn policy(
             ..rule()
         }]
     });
+    let tier = if priority < Priority::DefaultNetwork {
+        "Admin"
+    } else {
+        "Baseline"
+    };
     ClusterNetworkPolicy {
         name: name.to_owned(),
         spec: ClusterPolicySpec {
-            tier: "Admin".to_owned(),
+            tier: tier.to_owned(),
             priority: priority as i64,
             subject: pods(subject).pods,
             ingress,

@@ -8,8 +8,8 @@ use proptest::prelude::*;
 
 use super::world::{NodeObject, Objects, PodOnNode};
 use crate::isolation::{
-    DEFAULT_CLASS, INTERNAL_NETWORK, Isolation, NO_COMMON_NETWORK, Resident, Topology,
-    UNACKNOWLEDGED, is_network_rule, objects,
+    DEFAULT_CLASS, INTERNAL_NETWORK, Isolation, NO_COMMON_NETWORK, PORT_NOT_ALLOWED, Resident,
+    Topology, UNACKNOWLEDGED, is_network_rule, objects,
 };
 use crate::{Decision, Direction, Labels};
 
@@ -170,6 +170,37 @@ proptest! {
                     pair.sort_unstable();
                     let refusal = isolation.refusal(local, peer).or(isolation.refusal(peer, local));
                     assert_eq!(pairs.contains(&pair), refusal.is_none(), "{local} <-> {peer}");
+                }
+            }
+        }
+    }
+
+    /// The networks 2 and 4 are limited to the port with their number.
+    #[test]
+    fn lists_of_all_shared_networks_apply_to_each_reachable_address(containers in prop::array::uniform6(any_address())) {
+        const LIMITED: u8 = 2 | 4;
+        let mut residents = residents(&containers);
+        for resident in residents.values_mut() {
+            // On a real host, a container's other interfaces are residents too, and have the lists.
+            for name in resident.networks.iter().filter(|name| *name != "8") {
+                resident.ports.insert(name.clone(), base::PortList::parse([&**name].into_iter()).unwrap());
+            }
+        }
+        let mut isolation = Isolation::default();
+        update(&mut isolation, residents);
+        for (source, &own) in containers.iter().enumerate() {
+            for (destination, &other) in containers.iter().enumerate().filter(|(it, _)| it % 2 == 0 || source % 2 == 0) {
+                for port in [2, 4, 16] {
+                    let common = of_container(own) & attached(other);
+                    let is_listed = of_container(own) & of_container(other) & LIMITED & port != 0;
+                    let expected = match common {
+                        0 => Some(NO_COMMON_NETWORK),
+                        _ if common & !LIMITED != 0 || is_listed => None,
+                        _ => Some(PORT_NOT_ALLOWED),
+                    };
+                    let (from, to) = (address(source), address(destination));
+                    let found = isolation.port_refusal(from, to, Some((base::Protocol::Tcp, port.into())));
+                    assert_eq!(found, expected, "{from} -> {to}:{port}");
                 }
             }
         }

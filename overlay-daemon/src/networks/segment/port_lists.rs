@@ -1,93 +1,114 @@
-//! The rules for networks that are limited to a list of port numbers. A frame only reaches these
-//! rules if no unlimited network allows it. If no port list allows the frame either, evaluation
-//! returns to the calling chain, and the frame is refused.
+//! The chains and sets of each network that is limited to a list of port numbers. A frame only
+//! reaches them if no unlimited network allows it. If the list does not allow the frame either,
+//! evaluation returns to the calling chain.
 
-use std::collections::BTreeMap;
-
-use base::{PortList, PortRange, Protocol};
+use base::{PortList, Protocol};
 use netlink::nft::{Expr, IpFamily, Op, Transaction, Type};
 
-use super::one_way::{REPLIES, REQUESTS};
+use super::flows::Flows;
+use super::one_way::REPLIES;
+use crate::networks::port_sets::{Lists, Ports};
 
-pub const CHAIN: &str = "port-lists";
 /// The chain for frames that carry no port numbers but may belong to an allowed flow. It accepts
 /// ICMP "unreachable" errors and non-first UDP fragments.
 const PORTLESS: &str = "portless";
 
-/// The allowed port numbers of each limited network, by network name.
-pub type Lists = BTreeMap<String, PortList>;
-
 /// Names the set of the bridge ports whose containers are in `network` through any interface.
-pub fn clients(network: &str) -> String {
+pub fn members(network: &str) -> String {
     format!("in-{network}")
 }
 
-/// Names the set of the bridge ports whose own interface is attached to `network`.
-pub fn servers(network: &str) -> String {
-    format!("on-{network}")
+/// Names the chain for frames from a client.
+pub fn requests(network: &str) -> String {
+    format!("requests-{network}")
 }
 
-pub fn add_chains(transaction: &mut Transaction) {
-    transaction.add_regular_chain(CHAIN);
+/// Names the chain for frames from a server.
+pub fn replies(network: &str) -> String {
+    format!("replies-{network}")
+}
+
+/// The sets that remember the networks' flows.
+pub fn flows(lists: &Lists) -> impl Iterator<Item = Flows<'_>> {
+    let networks = lists.iter().filter(|(_, list)| has_flows(list));
+    networks.map(|(network, _)| Flows::OfNetwork(network))
+}
+
+fn has_flows(list: &PortList) -> bool {
+    list.ranges().iter().any(|it| it.protocol != Protocol::Tcp)
+}
+
+pub fn add_portless_chain(transaction: &mut Transaction) {
     let unreachable = IpFamily::ALL.map(Expr::frame_with_unreachable);
     let mut rules = Vec::from(unreachable.map(|frames| frames.then(Expr::accept())));
     // The first rule returns for every UDP packet that has a source port, so only non-first
     // fragments reach the second. Accepting them is harmless, because they are useless without the
     // first fragment.
-    let udp = Protocol::Udp.number();
-    rules.push(source_ports(udp, 0, u16::MAX).then(Expr::return_from_chain()));
-    rules.push(Expr::transport(udp).then(Expr::accept()));
+    let udp = || Expr::transport(Protocol::Udp.number());
+    let has_port = Expr::source_ports(&(0..=u16::MAX), Op::Equal);
+    rules.push(udp().then(has_port).then(Expr::return_from_chain()));
+    rules.push(udp().then(Expr::accept()));
     transaction.add_chain_with_rules(PORTLESS, None, rules);
 }
 
-/// Adds the sets of new networks, and rewrites the chain.
-pub fn update(transaction: &mut Transaction, old: &Lists, new: &Lists) {
-    if old == new {
-        return;
-    }
-    for network in new.keys().filter(|it| !old.contains_key(*it)) {
-        transaction.add_set(&clients(network), Type::InterfaceName);
-        transaction.add_set(&servers(network), Type::InterfaceName);
-    }
-    // A request's source port may happen to be in a list too, which makes the request look like a
-    // reply. So put all rules for requests before the rules for replies.
-    let (mut requests, mut others) = (Vec::new(), Vec::new());
+/// Writes the chains of the networks whose lists are new or have changed. Their flows are kept.
+pub fn write(transaction: &mut Transaction, old: &Lists, new: &Lists) {
     for (network, list) in new {
-        let between = |from: String, to: String| {
-            Expr::input_interface_in_set(&from).then(Expr::output_interface_in_set(&to))
-        };
-        let forth = || between(clients(network), servers(network));
-        let back = || between(servers(network), clients(network));
-        for &PortRange {
-            protocol,
-            first,
-            last,
-        } in list.ranges()
-        {
-            let to_port = Expr::destination_ports(protocol.number(), first, last);
-            requests.push(to_port.then(forth()).then(Expr::goto(REQUESTS)));
-            let from_port = source_ports(protocol.number(), first, last);
-            others.push(from_port.then(back()).then(Expr::goto(REPLIES)));
+        let former = old.get(network);
+        if former == Some(list) {
+            continue;
         }
-        if list.ranges().iter().any(|it| it.protocol == Protocol::Udp) {
-            others.extend([forth(), back()].map(|frames| frames.then(Expr::jump(PORTLESS))));
+        if former.is_none() {
+            transaction.add_set(&members(network), Type::InterfaceName);
         }
-    }
-    transaction.flush_chain(CHAIN);
-    for rule in requests.into_iter().chain(others) {
-        transaction.add_rule(CHAIN, rule, None);
+        let flows = Flows::OfNetwork(network);
+        if has_flows(list) && !former.is_some_and(has_flows) {
+            flows.define(transaction);
+        }
+        let chains = [requests(network), replies(network)];
+        for (chain, rules) in chains.iter().zip(rules(list, flows)) {
+            if former.is_some() {
+                transaction.flush_chain(chain);
+            }
+            transaction.add_chain_with_rules(chain, None, rules);
+        }
     }
 }
 
-/// Deletes the sets of the networks that are not in `new`. Call it after [`update`], which removes
-/// the rules that refer to them.
-pub fn delete_sets(transaction: &mut Transaction, old: &Lists, new: &Lists) {
-    for network in old.keys().filter(|it| !new.contains_key(*it)) {
-        transaction.delete_set(&clients(network));
-        transaction.delete_set(&servers(network));
+/// The rules for requests, and those for replies.
+fn rules(list: &PortList, flows: Flows) -> [Vec<Expr>; 2] {
+    let (mut requests, mut replies) = (Vec::new(), Vec::new());
+    for ports in Ports::of_list(list) {
+        if ports.protocol != Protocol::Tcp {
+            requests.extend(flows.record(&ports.as_destination()));
+            let accept = |family| ports.as_source().then(flows.accept_reply(family));
+            replies.extend(IpFamily::ALL.map(accept));
+        }
+        requests.push(ports.as_destination().then(Expr::accept()));
+        replies.push(ports.as_source().then(Expr::goto(REPLIES)));
+        if ports.protocol == Protocol::Udp {
+            requests.push(Expr::jump(PORTLESS));
+            replies.push(Expr::jump(PORTLESS));
+        }
     }
+    [requests, replies]
 }
 
-fn source_ports(protocol: u8, first: u16, last: u16) -> Expr {
-    Expr::transport(protocol).then(Expr::source_ports(&(first..=last), Op::Equal))
+/// Deletes what only `old` needs. No class may refer to it any more.
+pub fn delete_unused(transaction: &mut Transaction, old: &Lists, new: &Lists) {
+    for (network, list) in old {
+        let current = new.get(network);
+        if current.is_none() {
+            for chain in [requests(network), replies(network)] {
+                transaction.flush_chain(&chain);
+                transaction.delete_chain(&chain);
+            }
+            transaction.delete_set(&members(network));
+        }
+        if has_flows(list) && !current.is_some_and(has_flows) {
+            for set in Flows::OfNetwork(network).sets() {
+                transaction.delete_set(&set);
+            }
+        }
+    }
 }

@@ -110,8 +110,8 @@ pub fn differing_networks_and_partial_changes_are_refused() -> Result {
     )?;
     for (arguments, cause) in [
         (
-            "--network pg:80 host1 host2",
-            "network pg is pg:5432:53/udp, not pg:80",
+            "--network pg host1 host2",
+            "network pg is pg:5432:53/udp, not pg:",
         ),
         (
             "--network plain host1 host2",
