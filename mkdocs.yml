@@ -70,6 +70,7 @@ nav:
       - operate/hosts.md
       - operate/daemon.md
       - guides/etcd.md
+      - guides/migrate-from-swarm.md
       - guides/migrate-from-weave-net.md
       - concepts/gossip.md
       - concepts/relays.md
