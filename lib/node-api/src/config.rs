@@ -472,23 +472,11 @@ impl Config {
                 identity::default_name(&config.state_dir, host_name(), nodes_file, addresses);
         }
         if written["network_policy"].is_null() && config.membership == MembershipKind::Kubernetes {
-            config.default_to_policies();
+            config.network_policy = true;
         }
         config.validate()?;
         config.warnings.extend(padded_secrets::warnings(&config));
         Ok(config)
-    }
-
-    /// Enables `network_policy` by default. If that would conflict with another setting, leaves it
-    /// disabled and adds a warning.
-    fn default_to_policies(&mut self) {
-        let is_valid_without = self.validate().is_ok();
-        self.network_policy = true;
-        if is_valid_without && let Err(conflict) = self.validate() {
-            self.network_policy = false;
-            let cause = format!("NetworkPolicies are not enforced: {}", conflict.cause);
-            self.warnings.push(Problem { cause, ..conflict });
-        }
     }
 
     /// The number of node CIDRs in the cluster CIDR, at most 2²⁴. With two address families, the

@@ -97,7 +97,7 @@ pub fn defaults_of_new_keys_collide_with_nothing() -> Result {
         }
         for line in lines {
             for membership in ["static", "kubernetes"] {
-                let text = format!("membership = \"{membership}\"\n{line}");
+                let text = format!("membership = \"{membership}\"\nnetwork_policy = false\n{line}");
                 effective(&node, &programs, &text)?;
             }
         }

@@ -62,7 +62,9 @@ impl Testbed {
             "gossip" => gossip,
             "names" | "networks" => format!("{gossip}\nnames = true\nflow_history = true"),
             "services" => format!("{kubernetes}\n{}", usage::services_config()),
-            "kubernetes" => format!("{kubernetes}\ningress_policy = \"same-bridge\""),
+            "kubernetes" => {
+                format!("{kubernetes}\nnetwork_policy = false\ningress_policy = \"same-bridge\"")
+            }
             "policy" => format!("{kubernetes}\nnetwork_policy = true"),
             "domains" => format!("{kubernetes}\nnetwork_policy = true\nflow_history = true"),
             "egress" => format!("{kubernetes}\n{}", usage::egress_config()),
@@ -119,6 +121,12 @@ impl Testbed {
                  sed -i '1i external_ip_ranges = [\"{CONTESTED_ADDRESS}/32\"]' heddle.toml"
             );
             sh(testbed.first.node.space(), &script)?;
+        }
+        if setup == "kubernetes" {
+            // The changelog's step for nodes with `ingress_policy`.
+            let script = "cd /etc/heddle; grep -q ^network_policy heddle.toml || \
+                 sed -i '1i network_policy = false' heddle.toml";
+            sh(testbed.first.node.space(), script)?;
         }
         let state_dir = release.path(folder).join("var/lib/heddle");
         if OBSOLETE.iter().any(|file| file.path(&state_dir).exists()) {

@@ -30,7 +30,7 @@ const REFUSED: &[(&str, &str)] = &[
     ("config.encryption=required,config.previous_devices={flannel.1}", "config.previous_devices=[\"flannel.1\"]"),
     ("config.public_address=none,config.multicast=true,networkPolicy=false", "config.public_address=none"),
     ("config.names=true", "config.names=true"),
-    ("config.ingress_policy=open", "networkPolicy=true"),
+    ("config.ingress_policy=isolated", "networkPolicy=true"),
     ("EGRESS,config.routing=vxlan", "loadBalancer.egress=true cannot be combined with config.routing=vxlan"),
     ("EGRESS,config.direct_routing=never", "config.routing=vxlan"),
     ("EGRESS,config.encryption=required", "config.encryption=required"),
@@ -40,7 +40,7 @@ const REFUSED: &[(&str, &str)] = &[
     ("config.load_balancer.egress=true,config.load_balancer.pools[0].name=a,config.load_balancer.pools[0].addresses={192.0.2.8/29},networkPolicy=false", "config.load_balancer.egress=true"),
     ("config.multicast=true", "networkPolicy=true"),
     ("config.multicast=true,networkPolicy=false,config.encryption=required", "config.encryption=required"),
-    ("config.multicast=true,networkPolicy=false,config.ingress_policy=open", "config.ingress_policy=open"),
+    ("config.multicast=true,networkPolicy=false,config.ingress_policy=same-bridge", "config.ingress_policy=same-bridge"),
     ("config.multicast=true,networkPolicy=false,config.routing=native", "config.routing=native"),
     ("config.source_check=false", "networkPolicy=true"),
     ("config.source_check=false,networkPolicy=false,config.ingress_policy=isolated", "config.ingress_policy=isolated"),
@@ -73,6 +73,7 @@ const ACCEPTED: &[&str] = &[
     "config.source_exemptions[0].macs=true,config.source_exemptions[0].namespaces={vm}",
     // Features that are off.
     "metrics.port=7948,config.vxlan_port=7950,FIRST.name=a,FIRST.addresses={192.0.2.8/29},FIRST.announce=bgp",
+    "config.ingress_policy=open",
     "config.ingress_policy=null,config.public_address=null,config.vxlan_port=null",
     // Variables override the file.
     "EGRESS,config.routing=vxlan,env[0].name=HEDDLE_DIRECT_ROUTING,env[0].value=auto",

@@ -100,7 +100,7 @@ pub const EXCLUSIONS: &[Exclusion] = &[
         key: "network_policy",
         setting: NETWORK_POLICY,
         excludes: INGRESS_POLICY,
-        cause: r#""ingress_policy" is also set"#,
+        cause: r#"it is true, as by default on Kubernetes, but "ingress_policy" restricts pods too"#,
         remedy: r#"remove "ingress_policy", or set "network_policy" to false"#,
     },
     Exclusion {
@@ -221,7 +221,7 @@ pub const EXCLUSIONS: &[Exclusion] = &[
         key: "multicast",
         setting: MULTICAST,
         excludes: NETWORK_POLICY,
-        cause: r#"it is true, but "network_policy" is true too, and NetworkPolicies do not apply to multicast"#,
+        cause: r#"it is true, but "network_policy" is true too, as by default on Kubernetes, and NetworkPolicies do not apply to multicast"#,
         remedy: r#"set "multicast" to false, or set "network_policy" to false"#,
     },
     Exclusion {
@@ -308,8 +308,8 @@ const NETWORK_POLICY: Setting = Setting {
     condition: Key("network_policy", Is("true")),
 };
 const INGRESS_POLICY: Setting = Setting {
-    text: "`ingress_policy`",
-    condition: Key("ingress_policy", IsSet),
+    text: r#"`ingress_policy` other than `"open"`"#,
+    condition: Key("ingress_policy", IsNot("open")),
 };
 const EGRESS: Setting = Setting {
     text: "`egress = true` in `[load_balancer]`",
@@ -327,7 +327,7 @@ const RELIES_ON_SOURCES: Setting = Setting {
     text: r#"`network_policy = true`, `ingress_policy` other than `"open"`, or `encryption = "required"`"#,
     condition: Any(&[
         NETWORK_POLICY.condition,
-        Key("ingress_policy", IsNot("open")),
+        INGRESS_POLICY.condition,
         REQUIRED_ENCRYPTION.condition,
     ]),
 };

@@ -227,6 +227,21 @@ fn example_contains_every_key_with_its_default() {
 }
 
 #[test]
+fn no_other_setting_turns_policies_off() {
+    let load = |line: &str| load(&format!("membership = \"kubernetes\"\n{line}"));
+    assert!(load("ingress_policy = \"open\"").unwrap().network_policy);
+    for line in [
+        "ingress_policy = \"isolated\"",
+        "multicast = true",
+        "source_check = false",
+    ] {
+        let refusal = load(line).unwrap_err();
+        assert!(refusal.contains("network_policy"), "{refusal}");
+        load(&format!("{line}\nnetwork_policy = false")).unwrap();
+    }
+}
+
+#[test]
 fn source_check_stays_on_for_what_relies_on_it() {
     const POLICIES: &str = "membership = \"kubernetes\"\nnetwork_policy = true\n";
     let load = |lines: &str| load(&format!("{GOOD}{lines}"));
