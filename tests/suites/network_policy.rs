@@ -61,7 +61,7 @@ use self::services::{
     only_cluster_policies_apply_to_hairpins_with_br_netfilter,
     only_cluster_policies_apply_to_hairpins_without_br_netfilter,
     refused_services_are_reset_with_br_netfilter, refused_services_are_reset_without_br_netfilter,
-    trace_resolves_services_to_their_endpoints,
+    trace_admits_that_node_ports_hide_the_client, trace_resolves_services_to_their_endpoints,
 };
 use self::static_pods::{
     static_pods_do_not_depend_on_their_mirror_pods, static_pods_start_with_the_stored_policies,
@@ -100,6 +100,7 @@ pub fn cases() -> Vec<Case> {
         only_cluster_policies_apply_to_hairpins_with_br_netfilter: SERVICE_NEEDS,
         only_cluster_policies_apply_to_hairpins_without_br_netfilter: SERVICE_NEEDS,
         trace_resolves_services_to_their_endpoints: SERVICE_NEEDS,
+        trace_admits_that_node_ports_hide_the_client: SERVICE_NEEDS,
         node_local_dns_is_allowed_by_its_address: SERVICE_NEEDS,
         truth_tables_hold_for_packets: [Need::Program("conntrack")],
         cluster_policies_decide_before_and_after_network_policies,

@@ -135,6 +135,42 @@ fn only_cluster_policies_apply_to_hairpins(testbed: &Testbed) -> Result {
     check(Mode::Iptables, TimedOut).context("Admin")
 }
 
+pub fn trace_admits_that_node_ports_hide_the_client() -> Result {
+    let testbed = Testbed::new()?;
+    let near = testbed.add(0, "near", "app=server")?;
+    let far = testbed.add(1, "far", "app=client")?;
+    let _client = testbed.add(0, "client", "app=client")?;
+    let from = json!([{"from": [{"podSelector": app("client")}]}]);
+    let ingress = json!({"podSelector": app("server"), "ingress": from});
+    testbed
+        .objects
+        .set("networkpolicies", policy("in", &ingress));
+    testbed.wait_until_applied()?;
+    let member = &testbed.members[0];
+    let ports = [Port::new(80, &[&near]), Port::new(81, &[&far])];
+    let remote_client = far.addresses[0].to_string();
+    let other_node = testbed.members[0].status()?["peers"]["n2"]["endpoint"].clone();
+    let other_node = other_node.as_str().context("no endpoint")?;
+    with_rules(member.node.space(), Mode::Nftables, &ports, || {
+        for (from, node, port, is_known) in [
+            ("default/client", NODE_IPS[0], NODE_PORTS + 80, true),
+            ("default/client", NODE_IPS[0], NODE_PORTS + 81, false),
+            (&remote_client, NODE_IPS[0], NODE_PORTS + 80, false),
+            ("default/client", other_node, NODE_PORTS + 80, false),
+            ("default/client", other_node, 22, true),
+        ] {
+            let args = format!("policy trace {from} {node} --port {port}");
+            let output = member.heddle(&args).output()?;
+            let is_unknown = output.stdout.contains(": unknown: ");
+            ensure!(
+                output.status.success() == is_known && is_unknown != is_known,
+                "{args}: {output:?}"
+            );
+        }
+        Ok(())
+    })
+}
+
 /// The verdict for each endpoint, with the target port. The daemon's image has neither `nft` nor
 /// `iptables-save`.
 pub fn trace_resolves_services_to_their_endpoints() -> Result {

@@ -59,8 +59,10 @@ pub async fn trace(
     for &source in &sources {
         lookups.insert(source, request_lookups(config, source).await?);
     }
+    let peers = api::status(config).await?.peers;
     let tracer = Tracer {
         config,
+        other_nodes: peers.values().filter_map(|peer| peer.endpoint).collect(),
         description,
         local: local_addresses()?,
         lookups,
@@ -113,6 +115,7 @@ struct Tracer<'a> {
     config: &'a Config,
     description: Description,
     local: LocalAddresses,
+    other_nodes: Vec<IpAddr>,
     names: ServiceNames,
     /// The DNS answers that each source received, keyed by source address.
     lookups: BTreeMap<IpAddr, Lookups>,
@@ -131,6 +134,17 @@ impl ExplainedVerdict {
             explanation: explanation.to_owned(),
         }
     }
+
+    /// Withdraws a verdict that allows the connection, because a part of it cannot be known.
+    fn with_unknown_ingress(self, reason: &str) -> Self {
+        if !self.is_allowed {
+            return self;
+        }
+        Self {
+            is_allowed: false,
+            explanation: format!("unknown: egress is not refused here, but {reason}"),
+        }
+    }
 }
 
 impl Tracer<'_> {
@@ -145,6 +159,10 @@ impl Tracer<'_> {
         if service_ports.is_empty() {
             let verdict = if source == destination {
                 ExplainedVerdict::allowed("allowed: the packets never leave their sender")
+            } else if self.is_node_port_of_other_node(source, destination, port) {
+                self.verdict(source, destination, port).with_unknown_ingress(
+                    "this is a NodePort of another node, which chooses the endpoint and can change the source address",
+                )
             } else {
                 self.verdict(source, destination, port)
             };
@@ -159,6 +177,52 @@ impl Tracer<'_> {
             is_allowed &= self.trace_service(source, destination, service_port)?;
         }
         Ok(is_allowed)
+    }
+
+    /// Every node serves the same NodePorts, so this node's rules tell.
+    fn is_node_port_of_other_node(
+        &self,
+        source: IpAddr,
+        destination: IpAddr,
+        port: Option<(Protocol, u16)>,
+    ) -> bool {
+        if !self.other_nodes.contains(&destination) {
+            return false;
+        }
+        let own = self.local.all.iter();
+        own.filter(|own| own.is_ipv4() == destination.is_ipv4())
+            .flat_map(|own| self.service_ports(source, *own))
+            .any(|served| port == Some((served.protocol, served.port)))
+    }
+
+    /// The verdict for one endpoint of a NodePort on this node. Policies here see the client before
+    /// this node masquerades it, but those of other nodes afterwards.
+    fn node_port_verdict(
+        &self,
+        source: IpAddr,
+        endpoint: IpAddr,
+        port: (Protocol, u16),
+    ) -> ExplainedVerdict {
+        let verdict = self.verdict(source, endpoint, Some(port));
+        if self.is_remote_pod(endpoint) {
+            return verdict.with_unknown_ingress(
+                "the endpoint's node can see an address of this node instead of the client's: trace from that address there",
+            );
+        }
+        let rules = &self.description.rules;
+        let (protocol, number) = port;
+        let decision = rules.decide_named(source, endpoint, &[], Some(protocol), Some(number));
+        let is_unrestricted = matches!(decision, Decision::Allowed { ingress: None, .. });
+        if self.is_remote_pod(source) && !is_unrestricted {
+            return ExplainedVerdict {
+                is_allowed: false,
+                explanation: format!(
+                    "unknown: the client's node can masquerade it, so also trace from that node's address; with its own address: {}",
+                    verdict.explanation
+                ),
+            };
+        }
+        verdict
     }
 
     /// The Service ports at `destination` that match `port`. Empty if the connection doesn't go to
@@ -294,8 +358,12 @@ impl Tracer<'_> {
         )))?;
         let mut are_allowed = !endpoints.is_empty();
         for endpoint in endpoints {
-            let target = Some((port.protocol, endpoint.port()));
-            let verdict = self.verdict(source, endpoint.ip(), target);
+            let target = (port.protocol, endpoint.port());
+            let verdict = if self.local.all.contains(&address) {
+                self.node_port_verdict(source, endpoint.ip(), target)
+            } else {
+                self.verdict(source, endpoint.ip(), Some(target))
+            };
             let place = self.place(endpoint.ip());
             print(&format!(
                 "{source} -> {endpoint} ({place}): {}",
@@ -363,6 +431,11 @@ impl Tracer<'_> {
             None if self.is_pod(address) => "its own node decides about ingress",
             None => "outside the pod network",
         }
+    }
+
+    fn is_remote_pod(&self, address: IpAddr) -> bool {
+        let mut local_pods = self.description.pods.values().flatten();
+        self.is_pod(address) && !self.local.all.contains(&address) && !local_pods.contains(&address)
     }
 
     /// Whether an address belongs to a pod of any node.
