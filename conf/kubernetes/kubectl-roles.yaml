@@ -45,7 +45,7 @@ metadata:
   name: heddle-operator-takeover
 rules:
   - apiGroups: [""]
-    resources: [services, nodes]
+    resources: [services, nodes, pods]
     verbs: [list]
   - apiGroups: [discovery.k8s.io]
     resources: [endpointslices]
@@ -53,7 +53,7 @@ rules:
   - apiGroups: [networking.k8s.io]
     resources: [servicecidrs]
     verbs: [list]
-  # Add the name of kube-proxy's ConfigMap if it has another one.
+  # Add the name of Heddle's or kube-proxy's ConfigMap if it has another one.
   - apiGroups: [""]
     resources: [configmaps]
     resourceNames: [heddle, kube-proxy, kube-proxy-config]

@@ -22,7 +22,7 @@ use services::Settings;
 
 pub use self::difference::Difference;
 pub use self::kube_proxy::KubeProxy;
-use crate::cluster::Api;
+use crate::cluster::{Api, Daemons, Error};
 
 /// The result of the check.
 #[derive(Debug, Default, Serialize)]
@@ -36,10 +36,10 @@ pub struct Report {
 }
 
 /// Compares Heddle with kube-proxy. Heddle's settings come from `config`, or else from its
-/// ConfigMap in `namespace`. kube-proxy's settings come from `proxy`, or else from the cluster.
+/// ConfigMap, which `namespace` can locate. kube-proxy's settings come from `proxy`, or else from the cluster.
 pub async fn check(
     api: &Api,
-    namespace: &str,
+    namespace: Option<&str>,
     config: Option<Settings>,
     proxy: Option<KubeProxy>,
 ) -> Report {
@@ -83,13 +83,26 @@ impl Report {
 }
 
 /// The settings in Heddle's ConfigMap, or the defaults if Heddle is not installed.
-async fn installed_config(api: &Api, namespace: &str) -> Result<Settings, Problem> {
+async fn installed_config(api: &Api, namespace: Option<&str>) -> Result<Settings, Problem> {
     const SUBJECT: &str = "the configuration of Heddle";
-    let path = format!("/api/v1/namespaces/{namespace}/configmaps/heddle");
-    let map: Option<Value> = api
-        .get(&path)
-        .await
-        .map_err(|error| Problem::new(SUBJECT, error))?;
+    let failed = |error| Problem::new(SUBJECT, error);
+    let read = async |namespace: &str, name: &str| {
+        let path = format!("/api/v1/namespaces/{namespace}/configmaps/{name}");
+        api.get::<Value>(&path).await.map_err(failed)
+    };
+    // The usual names come first, because they need no permission for pods.
+    let mut map = read(namespace.unwrap_or("heddle"), "heddle").await?;
+    if map.is_none() {
+        match Daemons::find(api.clone(), namespace).await {
+            Ok(daemons) => {
+                if let Some(name) = daemons.config_map().await.map_err(failed)? {
+                    map = read(&daemons.namespace, &name).await?;
+                }
+            }
+            Err(Error::NotInstalled(_)) => {}
+            Err(error) => return Err(failed(error)),
+        }
+    }
     let text = map
         .as_ref()
         .and_then(|map| map["data"]["heddle.toml"].as_str());

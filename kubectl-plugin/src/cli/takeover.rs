@@ -11,8 +11,6 @@ use services::Settings;
 use crate::cluster::Api;
 use crate::takeover::{self, KubeProxy, Report};
 
-const DEFAULT_NAMESPACE: &str = "heddle";
-
 /// The options of `check-takeover`.
 #[derive(Debug, Args)]
 pub struct CheckTakeover {
@@ -45,7 +43,6 @@ impl CheckTakeover {
         config: Option<Settings>,
     ) -> Result {
         let proxy = self.read_proxy_config()?;
-        let namespace = namespace.unwrap_or(DEFAULT_NAMESPACE);
         let report = takeover::check(api, namespace, config, proxy).await;
         self.format.print(&report, text)?;
         if !report.unknown.is_empty() {

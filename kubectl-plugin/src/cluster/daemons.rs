@@ -109,6 +109,12 @@ impl Daemons {
             .ok_or_else(|| Error::NotInstalled(format!("the namespace {:?}", self.namespace)))
     }
 
+    /// The name of the ConfigMap that the daemons mount, if any.
+    pub async fn config_map(&self) -> Result<Option<String>, Error> {
+        let mut volumes = self.any().await?.pod.spec.volumes.into_iter();
+        Ok(volumes.find_map(|volume| Some(volume.config_map?.name)))
+    }
+
     /// Starts `heddle` with these arguments in the daemon's container.
     ///
     /// # Errors

@@ -37,6 +37,13 @@ pub struct Pod {
 pub struct PodSpec {
     pub node_name: Option<String>,
     pub host_network: bool,
+    pub volumes: Vec<Volume>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Volume {
+    pub config_map: Option<Metadata>,
 }
 
 #[derive(Debug, Default, Deserialize)]
