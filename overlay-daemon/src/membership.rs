@@ -37,7 +37,7 @@ pub mod source;
 pub mod static_file;
 
 use axum::http::StatusCode;
-use axum::routing::post;
+use axum::routing::{get, post};
 use axum::{Router, extract};
 use node_api::Problem;
 use node_api::config::MembershipKind;
@@ -106,7 +106,12 @@ impl Feature for MembershipFeature {
     }
 
     fn routes(&self) -> Router<State> {
-        gossip::api::routes().route("/forget/{node}", post(forget))
+        gossip::api::routes()
+            .route("/forget/{node}", post(forget))
+            .route(
+                "/ineffective-admission-policy",
+                get(kubernetes::admission::ineffective_policy),
+            )
     }
 }
 

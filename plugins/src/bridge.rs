@@ -54,10 +54,12 @@ impl Plugin for Bridge {
 
     fn add(&self, call: &Call) -> Result<AddResult> {
         let conf = BridgeConf::from_call(call)?;
-        if let Some(file) = &conf.status_file {
-            node_status::require_ready(file, call.conf.raw())?;
-        }
-        undo::on_failure(|undo| add(call, &conf, self.0, undo))
+        let Some(file) = &conf.status_file else {
+            return undo::on_failure(|undo| add(call, &conf, self.0, undo));
+        };
+        let call = node_status::current_call(file, call)?;
+        let conf = BridgeConf::from_call(&call)?;
+        undo::on_failure(|undo| add(&call, &conf, self.0, undo))
     }
 
     /// Finds everything by attachment alone, because the configuration may have changed since ADD,

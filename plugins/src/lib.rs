@@ -57,7 +57,7 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::process::ExitCode;
 
-use cni::{Plugin, netavark};
+use cni::{Call, Plugin, netavark};
 
 pub use self::maintenance::repair;
 use self::maintenance::vanished::{self, AfterCleanup};
@@ -111,6 +111,21 @@ pub fn run() -> ExitCode {
         "--help" => print(&usage()),
         _ => print_error(&usage(), ExitCode::from(EX_USAGE)),
     }
+}
+
+/// Runs a plugin's CHECK in this process, and returns the keys that it has ignored because the
+/// configuration gained them after ADD.
+///
+/// # Errors
+/// Code 999 for a missing or changed object; code 7 if the plugin is not one of Heddle's.
+pub fn check(mut call: Call) -> cni::Result<Vec<String>> {
+    let kind = &call.conf.plugin_type;
+    let plugin = find_plugin(&plugin_name(kind))
+        .ok_or_else(|| cni::Error::invalid_value("type", kind, "Heddle has no such plugin"))?;
+    let gained = records::gained_keys(&call);
+    call.conf.remove_keys(&gained);
+    plugin.check(&call)?;
+    Ok(gained)
 }
 
 /// Serves one CNI call and times it for the daemon's metrics.

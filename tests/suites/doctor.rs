@@ -44,6 +44,7 @@ pub fn cases() -> Vec<Case> {
         host_settings::nat_exemptions_of_iptables_nft_are_named: [Need::Program("iptables-nft")],
         host_settings::nat_exemptions_of_iptables_legacy_are_named: [Need::Program("iptables-legacy")],
         neighbours::virtual_machines_and_moved_default_routes_are_healthy: [Need::Link("macvtap"), Need::Program("tc")],
+        neighbours::pods_of_multus_are_listed_traced_and_checked,
         other_rules::forward_policy_is_found_without_a_daemon,
         other_rules::remedy_frees_a_captured_host_port: [Need::Program("iptables-nft"), Need::Program("iptables-legacy")],
         other_rules::overridden_port_forward_is_reported: [Need::Program("iptables-nft"), Need::Program("iptables-legacy")],

@@ -42,7 +42,7 @@ pub fn cases() -> Vec<Case> {
         stray_conflist::doctor_lists_pods_of_the_stray_network,
         neighbours_and_later_routes_leave_the_node_ready,
         own_objects_do_not_hinder_other_pod_cidrs,
-        conflist_with_former_pod_cidrs_adds_no_pod,
+        outdated_conflist_adds_pods_to_the_current_subnet,
         missing_pod_cidr_is_in_the_condition,
         later_service_of_ipvs_is_exempt_from_host_ports,
         services_work_without_br_netfilter: [Need::Program("iptables")],
@@ -180,7 +180,7 @@ fn own_objects_do_not_hinder_other_pod_cidrs() -> Result {
 }
 
 /// The runtime reads the conflist of the previous boot, and calls the plugin when the node is ready.
-fn conflist_with_former_pod_cidrs_adds_no_pod() -> Result {
+fn outdated_conflist_adds_pods_to_the_current_subnet() -> Result {
     let (mut cluster, server) = started_after("true")?;
     cluster.ready()?;
     let member = &mut cluster.members[0];
@@ -193,16 +193,26 @@ fn conflist_with_former_pod_cidrs_adds_no_pod() -> Result {
     let mut nodes =
         NODES.map(|(name, endpoints, number)| new_node(name, &endpoints.join(","), number));
     nodes[0] = new_node(name, &endpoints.join(","), 9);
-    server.update_nodes(nodes.into());
+    server.update_nodes(nodes.clone().into());
     member.start()?;
     member.wait_ready(2)?;
 
     let pod = member.node.pod("early")?;
     let mut add = pod.cnitool("add", "heddle");
-    let refusal = add.env("NETCONFPATH", "/run/former").ok().err();
-    let refusal = format!("{:#}", refusal.context("the pod has a former address")?);
-    ensure!(refusal.contains("no longer owns"), "{refusal}");
-    expect_connected_pods(&cluster)
+    let result = add.env("NETCONFPATH", "/run/former").ok()?;
+    ensure!(result.contains("10.32.9.2/24"), "{result}");
+
+    // The plugin of 0.7.0 leaves the former gateway on the bridge.
+    let node = member.node.space();
+    sh(node, "ip address add 10.32.1.1/24 dev cbr0")?;
+    nodes[1] = new_node(NODES[1].0, &NODES[1].1.join(","), 1);
+    server.update_nodes(nodes.into());
+    wait::until(wait::TIMEOUT, "the removal of the former gateway", || {
+        let addresses = sh(node, "ip -4 address show cbr0")?;
+        ensure!(!addresses.contains("10.32.1.1/"), "{addresses}");
+        ensure!(addresses.contains("10.32.9.1/"), "{addresses}");
+        Ok(())
+    })
 }
 
 fn missing_pod_cidr_is_in_the_condition() -> Result {

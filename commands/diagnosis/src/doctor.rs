@@ -169,6 +169,11 @@ const CHECKS: &[Check] = &[
         ok_text: "the Kubernetes API is reachable",
     },
     Check {
+        name: "admission",
+        run: daemon::admission,
+        ok_text: "the daemon can change only its own Node",
+    },
+    Check {
         name: "policies",
         run: daemon::policies,
         ok_text: "all policies are enforced",

@@ -47,8 +47,7 @@ pub struct Pod {
 pub fn pods(config: &Config) -> Result<Vec<Pod>, Error> {
     let inventory = Inventory::read(&mut Handle::new()?, config)?;
     // The arguments of each ADD, if the container runtime cached them.
-    let mut cached: BTreeMap<_, _> = runtime::local()
-        .attachments(&config.network)
+    let mut cached: BTreeMap<_, _> = runtime::attachments(&config.network)
         .into_iter()
         .map(|conf| (conf.attachment.clone(), conf))
         .collect();

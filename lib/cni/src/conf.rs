@@ -7,6 +7,10 @@ use serde_json::{Map, Value};
 use crate::error::quoted;
 use crate::{AddResult, Attachment, Code, Command, Error, Result, Version, files, go_json, names};
 
+/// Keys that the runtime adds to a plugin's configuration.
+pub(crate) const RUNTIME_KEYS: [&str; 5] =
+    ["args", "cniVersion", "name", "prevResult", "runtimeConfig"];
+
 /// The network configuration. Keys that the protocol defines are fields; plugin-specific keys are
 /// read with [`NetConf::parse`].
 #[derive(Clone, Debug)]
@@ -66,10 +70,19 @@ impl NetConf {
 
     /// Removes top-level keys from the unparsed configuration, so that [`NetConf::parse`] does not
     /// see them.
-    pub(crate) fn remove_keys(&mut self, keys: &[String]) {
+    pub fn remove_keys(&mut self, keys: &[String]) {
         if let Some(object) = self.raw.as_object_mut() {
             object.retain(|key, _| !keys.contains(key));
         }
+    }
+
+    /// Replaces all keys except those that the runtime has added.
+    pub fn replace_plugin_keys(&mut self, mut keys: Map<String, Value>) {
+        if let Value::Object(old) = self.raw.take() {
+            let from_runtime = |(key, _): &(String, Value)| RUNTIME_KEYS.contains(&key.as_str());
+            keys.extend(old.into_iter().filter(from_runtime));
+        }
+        self.raw = Value::Object(keys);
     }
 
     pub fn raw(&self) -> &Value {

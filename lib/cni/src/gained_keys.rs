@@ -11,11 +11,9 @@ use std::path::Path;
 
 use serde_json::{Map, Value};
 
+use crate::conf::RUNTIME_KEYS;
 use crate::runtime::{CACHE_DIR, cache};
 use crate::{Attachment, Call, go_json};
-
-/// Keys that the runtime adds to a plugin's configuration.
-const RUNTIME_KEYS: [&str; 5] = ["args", "cniVersion", "name", "prevResult", "runtimeConfig"];
 
 /// Returns the keys in the plugin configuration `plugin` that weren't there when the attachment was
 /// added to `network`.
@@ -26,7 +24,7 @@ pub fn gained_keys(
     plugin: &Value,
 ) -> Vec<String> {
     match cache::configuration(cache_dir, network, attachment) {
-        Some(list) => missing_in(&list, plugin),
+        Some(list) => keys_missing_in(&list, plugin),
         None => Vec::new(),
     }
 }
@@ -49,7 +47,7 @@ pub fn is_gained_plugin(call: &Call, name: &str) -> bool {
 /// Returns the keys of `plugin` that no plugin of the same type has in `list`, the configuration
 /// used for ADD. Returns nothing if `list` has no plugin of this type, which means that another
 /// plugin delegated the call or that the plugin itself is new.
-fn missing_in(list: &Value, plugin: &Value) -> Vec<String> {
+pub fn keys_missing_in(list: &Value, plugin: &Value) -> Vec<String> {
     let listed_plugins = match list["plugins"].as_array() {
         Some(plugins) => plugins.as_slice(),
         // Not a conflist, but a single plugin's configuration.
@@ -85,9 +83,9 @@ mod tests {
         let list = json!({"name": "n", "plugins": [bridge, {"type": "tuning", "mtu": 1400}]});
         let now =
             json!({"type": "bridge", "name": "n", "prevResult": {}, "ipMasq": true, "mtu": 1400});
-        assert_eq!(missing_in(&list, &now), ["mtu"]);
-        assert_eq!(missing_in(&bridge, &now), ["mtu"]);
+        assert_eq!(keys_missing_in(&list, &now), ["mtu"]);
+        assert_eq!(keys_missing_in(&bridge, &now), ["mtu"]);
         let delegating = json!({"plugins": [{"type": "flannel"}]});
-        assert!(missing_in(&delegating, &now).is_empty());
+        assert!(keys_missing_in(&delegating, &now).is_empty());
     }
 }

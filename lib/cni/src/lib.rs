@@ -81,7 +81,7 @@ pub use command::Command;
 pub use conf::NetConf;
 pub use environment::Env;
 pub use error::{Code, Error, Result};
-pub use gained_keys::{gained_keys, is_gained_plugin};
+pub use gained_keys::{gained_keys, is_gained_plugin, keys_missing_in};
 pub use names::check_interface_name;
 pub use result::{AddResult, Dns, Interface, IpConfig, Route};
 pub use serve::{Plugin, Reply, format_json, run, serve, warn};

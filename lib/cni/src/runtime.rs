@@ -239,6 +239,14 @@ impl Runtime {
         cache::attachments_in(&self.cache_dir, network, any_file_prefix)
     }
 
+    /// The cached attachments of all networks except `network`, each with its result.
+    pub fn results_of_other_networks(&self, network: &str) -> Vec<(RuntimeConf, AddResult)> {
+        let adds = cache::all_adds(&self.cache_dir).into_iter();
+        adds.filter(|add| add.list.name != network)
+            .map(|add| (add.rt, add.result))
+            .collect()
+    }
+
     /// The cached parameters of one attachment; `None` if its file is missing or unreadable.
     pub fn attachment(&self, network: &str, attachment: &Attachment) -> Option<RuntimeConf> {
         cache::attachment(&self.cache_dir, network, attachment)
@@ -306,25 +314,24 @@ impl Runtime {
 /// which kernel objects should exist. Each call has the original ADD's configuration and arguments,
 /// and its final result as `prevResult`. Invalid files are ignored.
 pub fn cached_calls(cache_dir: &Path) -> Vec<Call> {
-    let mut calls = Vec::new();
-    for cache::CachedAdd { list, rt, result } in cache::all_adds(cache_dir) {
-        for plugin in &list.plugins {
-            // The configuration needs no `prevResult`, because `Call::recorded` sets it.
-            let call = plugin.for_attachment(&list, None, &rt).and_then(|conf| {
-                Call::recorded(
-                    rt.attachment.clone(),
-                    CniArgs::new(args(&rt)),
-                    conf,
-                    result.clone(),
-                )
-            });
-            // If the configuration is invalid, the plugin rejected it too and created nothing.
-            if let Ok(call) = call {
-                calls.push(call);
-            }
-        }
-    }
-    calls
+    let adds = cache::all_adds(cache_dir);
+    adds.iter()
+        .flat_map(|add| check_calls(&add.list, &add.rt, &add.result))
+        .collect()
+}
+
+/// The CHECK that each plugin of `list` would get for an attachment with this result.
+pub fn check_calls(list: &Conflist, rt: &RuntimeConf, result: &AddResult) -> Vec<Call> {
+    let call = |plugin: &PluginConf| -> Result<Call> {
+        // The configuration needs no `prevResult`, because `Call::recorded` sets it.
+        let conf = plugin.for_attachment(list, None, rt)?;
+        let args = CniArgs::new(args(rt));
+        let mut call = Call::recorded(rt.attachment.clone(), args, conf, result.clone())?;
+        call.netns = rt.netns.clone();
+        Ok(call)
+    };
+    // If a configuration is invalid, the plugin rejected it too and created nothing.
+    list.plugins.iter().flat_map(call).collect()
 }
 
 /// The value of `CNI_ARGS`.

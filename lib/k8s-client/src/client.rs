@@ -186,11 +186,33 @@ impl Client {
         name: &str,
         patch: &Value,
     ) -> Result<Option<u64>, ApiError> {
+        let object = self.send_status_patch::<T>(name, "", patch).await?;
+        // The patch has succeeded even if the answer has no numeric version.
+        Ok(Metadata::of(&object).and_then(|metadata| metadata.resource_version.parse().ok()))
+    }
+
+    /// Like [`Client::patch_status`], but the server only validates the patch.
+    ///
+    /// # Errors
+    /// The server is unreachable, or would refuse the patch.
+    pub async fn try_status_patch<T: Resource>(
+        &self,
+        name: &str,
+        patch: &Value,
+    ) -> Result<(), ApiError> {
+        let sent = self.send_status_patch::<T>(name, "&dryRun=All", patch);
+        sent.await.map(drop)
+    }
+
+    async fn send_status_patch<T: Resource>(
+        &self,
+        name: &str,
+        options: &str,
+        patch: &Value,
+    ) -> Result<hyper::body::Bytes, ApiError> {
         let resource = format!("{}/status", T::KIND.plural());
         let name: String = form_urlencoded::byte_serialize(name.as_bytes()).collect();
         let path = format!("{}/{name}/status", T::KIND.path);
-        let object = self.patch_path(&resource, &path, patch).await?;
-        // The patch has succeeded even if the answer has no numeric version.
-        Ok(Metadata::of(&object).and_then(|metadata| metadata.resource_version.parse().ok()))
+        self.patch_path(&resource, &path, options, patch).await
     }
 }

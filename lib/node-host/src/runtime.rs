@@ -1,10 +1,13 @@
 //! The runtime side of CNI, for commands that create or garbage-collect pods on this node.
 
+use std::collections::BTreeSet;
 use std::env;
 use std::net::IpAddr;
 
+use cni::AddResult;
 use cni::runtime::{CACHE_DIR, Runtime, RuntimeConf};
 
+use crate::leases::leases;
 use crate::pod_name::PodName;
 
 /// The capability argument in which Docker's driver keeps its state. No plugin declares it.
@@ -19,6 +22,35 @@ pub fn local() -> Runtime {
         path: env::split_paths(&dirs).collect(),
         cache_dir: CACHE_DIR.into(),
     }
+}
+
+/// The runtime's cached attachments to `network`, including those that were [`delegated`] to it.
+pub fn attachments(network: &str) -> Vec<RuntimeConf> {
+    let mut attachments = local().attachments(network);
+    let delegated = delegated(network, &attachments);
+    attachments.extend(delegated.into_iter().map(|(conf, _)| conf));
+    attachments
+}
+
+/// The attachments that the runtime has cached under another network's name, because a plugin such
+/// as Multus passed them on to `network`. They have a lease there, but are not in `direct`.
+pub fn delegated<'a>(
+    network: &str,
+    direct: impl IntoIterator<Item = &'a RuntimeConf>,
+) -> Vec<(RuntimeConf, AddResult)> {
+    // Unreadable leases are reported by the commands that list them.
+    let leases = leases(network).unwrap_or_default();
+    let owners = leases.into_iter().filter_map(|lease| lease.owner);
+    let mut missing: BTreeSet<_> = owners.map(|owner| owner.0).collect();
+    for conf in direct {
+        missing.remove(&conf.attachment);
+    }
+    if missing.is_empty() {
+        return Vec::new();
+    }
+    let mut results = local().results_of_other_networks(network);
+    results.retain(|(conf, _)| missing.remove(&conf.attachment));
+    results
 }
 
 pub fn pod_name(attachment: &RuntimeConf) -> Option<String> {

@@ -4,7 +4,7 @@
 use cni::identity;
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
-use netlink::{Handle, Link, link};
+use netlink::{Handle, Link, address, link};
 use node_api::Problem;
 use node_api::names::BRIDGE_ALIAS;
 use node_host::is_pod_port;
@@ -31,6 +31,16 @@ pub(super) fn subnets(name: &str) -> netlink::Result<Vec<IpNetwork>> {
         .iter()
         .filter_map(|address| subnet_of_gateway(address.network))
         .collect())
+}
+
+pub(super) fn delete_gateway(name: &str, subnet: IpNetwork) -> netlink::Result<()> {
+    let mut handle = Handle::new()?;
+    let Some(bridge) = handle.link(name)? else {
+        return Ok(());
+    };
+    let gateway = base::with_prefix(node_api::gateway(subnet), subnet.prefix());
+    let request = address::delete(bridge.index, gateway);
+    handle.execute_ignoring(vec![request], netlink::Error::is_not_found)
 }
 
 pub(super) fn has_pods(name: &str) -> netlink::Result<bool> {

@@ -17,6 +17,7 @@ use node_api::config::{Config, FastPath, IngressPolicy, MembershipKind, SOCKET, 
 use node_api::tunnels::EncryptionMode;
 use node_api::{Problem, gateway, same_family};
 use node_host::forwarding::bridge_netfilter;
+use node_host::leases::leases;
 use node_host::own_conflist::OwnConflist;
 use serde_json::{Value, json};
 use tracing::debug;
@@ -107,7 +108,8 @@ impl Conflist {
         Ok(())
     }
 
-    /// Deletes the bridge if it was set up for different pod CIDRs.
+    /// Deletes the bridge if it was set up for different pod CIDRs, and otherwise its gateway
+    /// addresses for other nodes' CIDRs.
     ///
     /// # Errors
     /// If the bridge still has pods.
@@ -131,15 +133,46 @@ impl Conflist {
                 self.is_on_kubernetes(),
             )?;
         }
+        self.delete_foreign_gateways(pod_cidrs)
+    }
+
+    /// An older plugin adds such an address if it is called with an outdated copy of the conflist.
+    /// The address stays while a pod depends on it.
+    fn delete_foreign_gateways(&self, pod_cidrs: &[IpNetwork]) -> Result<(), Problem> {
+        let config = &self.config;
+        for subnet in bridge::subnets(&config.bridge)? {
+            let contains_subnet = |range: &IpNetwork| range.contains(subnet.ip());
+            if !config.cluster_cidrs.iter().any(contains_subnet)
+                || pod_cidrs.iter().any(contains_subnet)
+                || !replaces(pod_cidrs, subnet)
+            {
+                continue;
+            }
+            let leases = leases(&config.network)?;
+            if !leases.iter().any(|lease| subnet.contains(lease.address)) {
+                bridge::delete_gateway(&config.bridge, subnet)?;
+            }
+        }
         Ok(())
     }
 
-    /// Returns the pod CIDRs in the file that `pod_cidrs` would replace. Adding or removing an
-    /// address family doesn't count, because it doesn't affect running pods.
-    pub(super) fn replaced_cidrs(&self, pod_cidrs: &[IpNetwork]) -> Vec<IpNetwork> {
-        let mut old = self.cidrs_of(&self.stored());
-        old.retain(|old| replaces(pod_cidrs, *old));
-        old
+    /// Whether `pod_cidrs` would replace a pod CIDR in the file. Adding or removing an address
+    /// family doesn't count, because it doesn't affect running pods.
+    pub(super) fn has_other_cidrs(&self, pod_cidrs: &[IpNetwork]) -> bool {
+        let old = self.cidrs_of(&self.stored());
+        old.into_iter().any(|old| replaces(pod_cidrs, old))
+    }
+
+    /// The file's entry for `heddle-bridge`, with the network's name. `None` unless the daemon has
+    /// written the file.
+    pub(super) fn bridge_entry(&self) -> Option<Value> {
+        let mut stored = self.stored();
+        if self.cidrs_of(&stored).is_empty() {
+            return None;
+        }
+        let mut entry = stored["plugins"][0].take();
+        entry["name"] = json!(self.config.network);
+        Some(entry)
     }
 
     fn is_on_kubernetes(&self) -> bool {

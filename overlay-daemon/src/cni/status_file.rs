@@ -8,11 +8,10 @@
 use std::path::PathBuf;
 
 use cni::files::{self, Durability};
-use ipnetwork::IpNetwork;
 use node_api::Problem;
 use node_api::config::Config;
 use node_host::run_files;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::core::conditions::{Condition, Impact};
 use crate::core::health::Verdict;
@@ -24,9 +23,9 @@ const LIMITED_CONNECTIVITY: u32 = 51;
 #[derive(Debug, PartialEq)]
 pub struct NodeStatus {
     pub verdict: Verdict,
-    /// The plugin refuses an ADD that uses one of these pod CIDRs. A runtime may have read the
-    /// conflist before the daemon replaced it, and only call the plugin once the node is ready.
-    pub former_cidrs: Vec<IpNetwork>,
+    /// The conflist's entry for `heddle-bridge`. During ADD, the plugin prefers it to the
+    /// configuration from the runtime, which may be an outdated copy.
+    pub plugin: Option<Value>,
 }
 
 /// The status file. It is below `/run`, so that it survives a restart of the daemon, but not a
@@ -45,11 +44,14 @@ impl StatusFile {
 
     /// Writes the response that the CNI specification defines (section STATUS): code 50 if no pod
     /// can be added, 51 if existing pods have limited connectivity, an empty object otherwise. An
-    /// unknown verdict keeps the old response.
+    /// unknown verdict keeps the old code.
     pub fn write(&self, status: &NodeStatus) -> Result<(), Problem> {
         let verdict = &status.verdict;
         let mut response = match verdict {
-            Verdict::Unknown => return Ok(()),
+            Verdict::Unknown => match self.read() {
+                Some(old) if status.plugin.is_some() => old,
+                _ => return Ok(()),
+            },
             Verdict::Ok => json!({}),
             Verdict::Failing(Condition { impact, problem }) => {
                 let code = if *impact == Impact::NoTraffic {
@@ -60,8 +62,8 @@ impl StatusFile {
                 json!({"code": code, "msg": problem.to_string()})
             }
         };
-        if !status.former_cidrs.is_empty() {
-            response["formerCIDRs"] = json!(status.former_cidrs);
+        if let Some(plugin) = &status.plugin {
+            response["plugin"] = plugin.clone();
         }
         // Readable by runtimes of other users.
         let response = response.to_string();
@@ -77,6 +79,12 @@ impl StatusFile {
             let cause = format!("cannot write the response to the CNI command STATUS: {error}");
             Problem::new(self.0.display(), cause).with_remedy("free space in \"run_dir\"")
         })
+    }
+
+    /// `None` if the file is missing or invalid, in which case the plugin refuses ADD.
+    fn read(&self) -> Option<Value> {
+        let response: Value = serde_json::from_slice(&files::read(&self.0).ok()?).ok()?;
+        response.is_object().then_some(response)
     }
 
     fn delete(&self) {

@@ -7,6 +7,7 @@ use async_util::ticks;
 use ipnetwork::IpNetwork;
 use node_api::config::{Config, FastPath};
 use node_api::{Problem, Severity};
+use serde_json::Value;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
@@ -78,8 +79,8 @@ struct FileWriter {
     health: watch::Receiver<Health>,
     conflist: Conflist,
     status_file: StatusFile,
-    /// The pod CIDRs that the last conflist update replaced.
-    former_cidrs: Vec<IpNetwork>,
+    /// The conflist's entry for `heddle-bridge`, as of the last check.
+    plugin: Option<Value>,
     /// The content of the status file, or why it cannot be written.
     written: Result<NodeStatus, Problem>,
 }
@@ -93,10 +94,10 @@ impl FileWriter {
             conflist: Conflist::new(config, state.encryption()),
             state,
             status_file: StatusFile::new(config),
-            former_cidrs: Vec::new(),
+            plugin: None,
             written: Ok(NodeStatus {
                 verdict: Verdict::Unknown,
-                former_cidrs: Vec::new(),
+                plugin: None,
             }),
         }
     }
@@ -120,6 +121,7 @@ impl FileWriter {
                 continue;
             }
             let path = self.update_conflist(&inputs).await;
+            self.plugin = self.conflist.bridge_entry();
             let is_determined = inputs.is_known;
             let chain = if self.conflist.has_only_own_plugins() {
                 PluginChain::Own
@@ -180,16 +182,14 @@ impl FileWriter {
         }
         match inputs.mtu {
             Some(mtu) if !self.conflist.is_current(&cidrs, mtu) => {
-                let replaced = self.conflist.replaced_cidrs(&cidrs);
                 let conflist = self.conflist.clone();
                 spawn_blocking(move || conflist.write(&cidrs, mtu))
                     .await
                     .map_err(|panic| Problem::new("conflist", panic))??;
-                self.former_cidrs = replaced;
                 self.record_written_conflist();
             }
             // A conflist with an old CIDR would give pods addresses that this node no longer owns.
-            None if !self.conflist.exists() || !self.conflist.replaced_cidrs(&cidrs).is_empty() => {
+            None if !self.conflist.exists() || self.conflist.has_other_cidrs(&cidrs) => {
                 return missing("not written yet: the kernel state is incomplete");
             }
             // An existing conflist stays: running pods are not affected, and the runtime needs it
@@ -213,7 +213,7 @@ impl FileWriter {
         }
         let status = NodeStatus {
             verdict,
-            former_cidrs: self.former_cidrs.clone(),
+            plugin: self.plugin.clone(),
         };
         if self.written.as_ref() == Ok(&status) && self.status_file.path().is_file() {
             return;

@@ -70,6 +70,11 @@ impl State {
         self.0.encryption
     }
 
+    /// This node's name.
+    pub fn node(&self) -> &str {
+        &self.0.node
+    }
+
     /// The name of the CNI network.
     pub fn network(&self) -> &str {
         &self.0.network

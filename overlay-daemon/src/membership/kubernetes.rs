@@ -11,6 +11,7 @@
 //! server. Only Nodes from the API server are evaluated as peers. While the list is late, we use
 //! the *cached* peers that a previous daemon published.
 
+pub(super) mod admission;
 mod api;
 mod cluster_cidrs;
 mod daemon_set;

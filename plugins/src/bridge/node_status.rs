@@ -2,12 +2,13 @@
 //! `statusFile`).
 //!
 //! The file lives under `/run`. After a boot it is missing until the network first works. It
-//! survives daemon restarts, which don't interrupt traffic.
+//! survives daemon restarts, which don't interrupt traffic. It also has this plugin's current
+//! configuration, because a runtime may call it with an outdated copy.
 
 use std::io::ErrorKind;
 use std::path::Path;
 
-use cni::{Code, Error, Result, files};
+use cni::{Call, Code, Error, Result, files};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -17,9 +18,8 @@ use serde_json::Value;
 struct NodeStatus {
     code: u32,
     msg: String,
-    /// The subnets that the daemon has replaced in its conflist.
-    #[serde(rename = "formerCIDRs")]
-    former_cidrs: Vec<Value>,
+    /// This plugin's entry in the daemon's conflist, with the network's `name`.
+    plugin: Value,
 }
 
 /// Returns the error in the file, for STATUS.
@@ -34,27 +34,27 @@ pub fn status(file: &Path) -> Result<()> {
     }
 }
 
-/// Rejects an ADD while the node cannot serve pods. After a reboot, the old conflist is on disk
-/// before the network works, and may list pod CIDRs that another node has since taken over. The
-/// runtime may have read `conf`, the plugin's configuration, from that stale file.
+/// Rejects an ADD while the node cannot serve pods: after a reboot, the old conflist is on disk
+/// before the network works. Otherwise returns the call with the daemon's current configuration.
+/// Multus and Istio copy the conflist once, and any runtime may have read it before the daemon
+/// replaced it, so the call's own can list subnets that another node has taken over.
 ///
 /// # Errors
-/// Code 11, so that the runtime tries again, if [`status`] returns code 50 or `conf` is outdated.
-pub fn require_ready(file: &Path, conf: &Value) -> Result<()> {
+/// Code 11, so that the runtime tries again, if [`status`] returns code 50.
+pub fn current_call(file: &Path, call: &Call) -> Result<Call> {
     let later = |message: String| Error::new(Code::TryAgainLater, message);
     let status = read(file).map_err(|error| later(error.msg))?;
     // Code 51 (limited connectivity) is let through, because a pod can still start.
     if Code::from(status.code) == Code::NotAvailable {
         return Err(later(status.msg));
     }
-    let sets = conf["ipam"]["ranges"].as_array().into_iter().flatten();
-    let mut subnets = sets.map(|set| &set[0]["subnet"]);
-    match subnets.find(|subnet| status.former_cidrs.contains(subnet)) {
-        Some(subnet) => Err(later(format!(
-            "this node no longer owns the \"subnet\" {subnet}: start the container again, so that its runtime reads the current conflist"
-        ))),
-        None => Ok(()),
+    let mut call = call.clone();
+    if let Value::Object(plugin) = status.plugin
+        && plugin.get("name").and_then(Value::as_str) == Some(&call.conf.name)
+    {
+        call.conf.replace_plugin_keys(plugin);
     }
+    Ok(call)
 }
 
 /// # Errors

@@ -15,6 +15,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use cni::runtime::CACHE_DIR;
 use cni::{AddResult, Attachment, Call, CniArgs, Error, Result, Version, files, identity};
 use netlink::nft;
 use serde::Serialize;
@@ -154,6 +155,22 @@ pub fn needs_repair() -> bool {
 /// Whether this plugin has saved a record for the attachment.
 pub fn exists(call: &Call, kind: RulePlugin) -> bool {
     path(&owner_comment(call), kind).exists()
+}
+
+/// The keys of the call's configuration that its plugin lacked during ADD. For `bridge`, the record
+/// is more reliable than the runtime's cache, which can have an outdated copy or no entry.
+pub fn gained_keys(call: &Call) -> Vec<String> {
+    let conf = &call.conf;
+    let record = AddRecord {
+        owner: owner_comment(call),
+        kind: RulePlugin::Bridge,
+    };
+    if conf.plugin_type.ends_with(record.kind.name())
+        && let Ok(Some(added)) = record.read()
+    {
+        return cni::keys_missing_in(added.conf.raw(), conf.raw());
+    }
+    cni::gained_keys(CACHE_DIR.as_ref(), &conf.name, &call.attachment, conf.raw())
 }
 
 /// Removes the record of the attachment, if there is one.

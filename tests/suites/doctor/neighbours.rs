@@ -1,9 +1,10 @@
-//! Pods that KubeVirt, Kata, Multus or a VPN client have rearranged, imitated by the steps in their
-//! sources.
-use anyhow::ensure;
+//! Pods that KubeVirt, Kata, Multus or a VPN client have added or rearranged, imitated by the steps
+//! in their sources.
+use anyhow::{Context, ensure};
 use lab::Result;
 use lab::inspect::sh;
 use lab::overlay::Cluster;
+use serde_json::Value;
 
 use super::{doctor, problems};
 
@@ -57,5 +58,39 @@ pub fn virtual_machines_and_moved_default_routes_are_healthy() -> Result {
         ] == [1, 1, 0],
         "{findings:#?}"
     );
+    Ok(())
+}
+
+/// The runtime caches such a pod under Multus' network, and Multus has a cache of its own.
+pub fn pods_of_multus_are_listed_traced_and_checked() -> Result {
+    const THROUGH_MULTUS: &str = r#"cd /var/lib/cni/results
+        config=$(echo '{"cniVersion": "1.0.0", "name": "multus", "plugins": [{"type": "multus"}]}' | base64 -w0)
+        for file in heddle-*; do
+            sed 's/"networkName":"heddle"/"networkName":"multus"/; s|"config":"[^"]*"|"config":"'$config'"|' $file >multus-${file#heddle-}
+            rm $file
+        done"#;
+    let cluster = Cluster::fixed("")?;
+    let member = &cluster.members[0];
+    let node = member.node.space();
+    let args = "IgnoreUnknown=1;K8S_POD_NAMESPACE=shop;K8S_POD_NAME=web";
+    let web = member.add_pod_with_args("web", args)?;
+    sh(node, THROUGH_MULTUS)?;
+    let _unknown = member.add_pod("unknown")?;
+    sh(node, "rm /var/lib/cni/results/heddle-*")?;
+
+    member.heddle("gc").env("CNI_PATH", "/opt/cni/bin").ok()?;
+    let pods: Vec<Value> = serde_json::from_str(&member.heddle("pods --json").ok()?)?;
+    let listed = pods.iter().find(|pod| pod["name"] == "shop/web");
+    let listed = listed.with_context(|| format!("{pods:?}"))?;
+    ensure!(listed["addresses"][0] == web.addresses[0].to_string());
+    member.heddle("trace --no-probe shop/web 10.32.1.1").ok()?;
+
+    let link = listed["interface"].as_str().context("no link")?;
+    sh(node, &format!("bridge link set dev {link} hairpin off"))?;
+    let (_, findings) = doctor(member, "")?;
+    for text in ["shop/web: hairpin is off", "1 of 2 containers: not checked"] {
+        let has_text = |it: &Value| it["text"].as_str().is_some_and(|it| it.contains(text));
+        ensure!(findings.iter().any(has_text), "{text}: {findings:#?}");
+    }
     Ok(())
 }

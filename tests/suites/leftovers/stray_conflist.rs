@@ -212,7 +212,8 @@ fn foreign_pods(member: &Member) -> Result<Value> {
 
 fn daemon_set(name: &str) -> Value {
     let pod = json!({"volumes": [{"name": "cni", "hostPath": {"path": "/etc/cni/net.d"}}]});
-    json!({"metadata": {"name": name, "namespace": name}, "spec": {"template": {"spec": pod}}})
+    let template = json!({"metadata": {"labels": {"app.kubernetes.io/name": name}}, "spec": pod});
+    json!({"metadata": {"name": format!("my-{name}"), "namespace": "kube-system"}, "spec": {"template": template}})
 }
 
 fn bridge(subnet: &str) -> Value {

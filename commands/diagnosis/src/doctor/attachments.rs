@@ -1,14 +1,13 @@
 //! Runs the plugins' CHECK for every pod, as a container runtime might. This finds rules and other
 //! objects that another program removed.
 
-use cni::Code;
-use cni::runtime::{Conflist, Runtime, RuntimeConf};
+use cni::runtime::{Conflist, Runtime, RuntimeConf, check_calls};
+use cni::{AddResult, Code};
 use installer::upkeep;
 use itertools::Itertools;
 use netlink::netns::Netns;
 use node_api::config::Config;
 use node_host::runtime;
-use serde_json::Value;
 
 use super::context::Context;
 use super::problem::NodeProblem;
@@ -21,56 +20,100 @@ const LISTED: usize = 5;
 /// without them.
 const PROTECTIONS: [&str; 2] = ["sourceCheck", "policySocket"];
 
-/// Returns `None` if no pod could be checked.
+/// Returns `None` if no pod's namespace is visible, which the `pods` check reports.
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let workload = context.workload();
+    let config = context.config;
+    // These have reconfigured their interface on purpose, so CHECK would fail.
+    let rearranged = super::pods::rearranged(context)?;
     // No pod can be checked without our conflist. A host with only the plugins need not have one,
     // and on other hosts the `conflist` check reports that it is missing.
-    let mut list = Conflist::load(&context.config.conflist_path()).ok()?;
+    let mut list = Conflist::load(&config.conflist_path()).ok()?;
     // Skip other projects' plugins: our remedy would not fix their failures.
     list.plugins
         .retain(|plugin| plugin.plugin_type.starts_with("heddle-"));
-    let rearranged = super::pods::rearranged(context);
-    let runtime = runtime::local();
-    let mut attachments = runtime.attachments(&context.config.network);
     // The `leases` check reports this error.
-    let inventory = Inventory::read(&mut context.route, context.config).ok()?;
-    attachments.retain(|conf| inventory.has_attachment(&conf.attachment) && has_netns(conf));
+    let inventory = Inventory::read(&mut context.route, config).ok()?;
+    let existing = inventory.attachments();
+    let runtime = runtime::local();
+    let mut pods = runtime.results(&config.network);
+    let direct = pods.iter().map(|(conf, _)| conf);
+    pods.extend(runtime::delegated(&config.network, direct));
+    pods.retain(|(conf, _)| existing.contains(&conf.attachment));
+    let unrecorded = existing.len() - pods.len();
 
-    let mut has_passed_any = false;
+    let mut skipped = Vec::new();
     let mut problems = Vec::new();
-    for pod in &attachments {
-        // The pod reconfigured its interface on purpose, for example for a virtual machine, so
-        // CHECK would fail.
+    let mut unprotected = Vec::new();
+    for (pod, result) in &pods {
         if rearranged.contains(&pod.attachment.container_id) {
+            skipped.push("the interface was rearranged on purpose".to_owned());
             continue;
         }
-        match runtime.check(&list, pod) {
-            Ok(()) => has_passed_any = true,
+        if !has_netns(pod) {
+            skipped.push("the network namespace is unknown".to_owned());
+            continue;
+        }
+        match check_pod(&list, pod, result) {
+            Ok(protections) => unprotected.extend(protections.into_iter().map(|key| (key, pod))),
             // The plugins report a missing or changed object with this code.
             Err(error) if error.code == Code::Internal => problems.push(NodeProblem::error(
                 format!("{workload} {}", name(pod)),
                 error.msg,
-                repair_remedy(&runtime, context.config),
+                repair_remedy(&runtime, config),
             )),
-            // CHECK itself is not possible, for example because this container does not contain the
-            // plugins.
-            Err(_) => {}
+            Err(error) => skipped.push(error.msg),
         }
         if problems.len() == LISTED {
             break;
         }
     }
-    for key in PROTECTIONS {
-        problems.extend(created_without(
-            key,
-            &runtime,
-            &list,
-            &attachments,
-            workload,
+    for (key, older) in unprotected
+        .into_iter()
+        .into_group_map()
+        .into_iter()
+        .sorted_by_key(|it| it.0)
+    {
+        let listed = older.iter().take(LISTED).map(|pod| name(pod)).join(", ");
+        problems.push(NodeProblem::warning(
+            format!("{} of {} {workload}s", older.len(), pods.len()),
+            format!(
+                "created before the conflist had \"{key}\", which therefore does not apply: {listed}"
+            ),
+            "they keep working; recreate them when convenient",
         ));
     }
-    (has_passed_any || !problems.is_empty()).then_some(problems)
+    let no_record = "the runtime's cache has no entry".to_owned();
+    skipped.extend(std::iter::repeat_n(no_record, unrecorded));
+    skipped.sort();
+    for (count, reason) in skipped.iter().dedup_with_count().take(LISTED) {
+        problems.push(NodeProblem::ok(
+            format!("{count} of {} {workload}s", existing.len()),
+            format!("not checked, because {reason}"),
+        ));
+    }
+    Some(problems)
+}
+
+/// Runs each plugin's CHECK. Returns the [`PROTECTIONS`] that the conflist has, but that the pod
+/// was created without.
+fn check_pod(
+    list: &Conflist,
+    pod: &RuntimeConf,
+    result: &AddResult,
+) -> cni::Result<Vec<&'static str>> {
+    let mut missing = Vec::new();
+    for call in check_calls(list, pod, result) {
+        let mut enabled = PROTECTIONS.to_vec();
+        enabled.retain(|key| call.conf.raw()[key] != false);
+        let gained = cni_plugins::check(call)?;
+        missing.extend(
+            enabled
+                .into_iter()
+                .filter(|key| gained.iter().any(|it| it == key)),
+        );
+    }
+    Ok(missing)
 }
 
 /// The remedy gives the full path to `heddle-cni`, because plugin directories are not in `PATH`.
@@ -84,40 +127,6 @@ fn repair_remedy(runtime: &Runtime, config: &Config) -> String {
         ),
         None => recreate.to_owned(),
     }
-}
-
-/// Warns about pods that were created before `key` was added to the conflist's first plugin, the
-/// bridge. Returns `None` if the key is set to `false`.
-fn created_without(
-    key: &str,
-    runtime: &Runtime,
-    list: &Conflist,
-    attachments: &[RuntimeConf],
-    workload: &str,
-) -> Option<NodeProblem> {
-    let parsed = serde_json::from_slice::<Value>(&list.bytes);
-    debug_assert!(parsed.is_ok(), "`Conflist::load` has parsed these bytes");
-    let conf = parsed.ok()?;
-    let bridge = &conf["plugins"][0];
-    // `gained_keys` compares the plugin's current keys with the ones that the runtime cached during
-    // the pod's ADD.
-    let is_older = |pod: &&RuntimeConf| {
-        cni::gained_keys(&runtime.cache_dir, &list.name, &pod.attachment, bridge)
-            .iter()
-            .any(|gained| gained == key)
-    };
-    let pods = attachments.iter().filter(is_older).collect_vec();
-    if pods.is_empty() || bridge[key] == false {
-        return None;
-    }
-    let listed = pods.iter().take(LISTED).map(|pod| name(pod)).join(", ");
-    Some(NodeProblem::warning(
-        format!("{} of {} {workload}s", pods.len(), attachments.len()),
-        format!(
-            "created before the conflist had \"{key}\", which therefore does not apply: {listed}"
-        ),
-        "they keep working; recreate them when convenient",
-    ))
 }
 
 /// Whether the pod's namespace can be opened. It cannot if the pod was deleted, or if the cache

@@ -35,6 +35,8 @@ const MESHES: [&str; 2] = ["istio-cni", "linkerd-cni"];
 /// The conflist key that records the `chained_plugins` setting
 /// (`overlay-daemon/src/cni/foreign_plugins.rs`).
 const CHAINED_PLUGINS: &str = "heddle.dev/chainedPlugins";
+/// The keys of `heddle-bridge` that take effect before it reads the daemon's configuration.
+const COPIED_KEYS: [&str; 3] = ["capabilities", "statusFile", "type"];
 
 pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let config = context.config;
@@ -187,7 +189,7 @@ fn is_copy(configuration: &Value, current: &Value) -> bool {
 
 /// Returns an error listing the keys in which `copy`, read from `file`, differs from our `current`
 /// conflist. Other CNI projects append their plugins and may change `cniVersion`, so only the
-/// daemon's entries are compared.
+/// daemon's entries are compared. `heddle-bridge` takes most of its keys from the daemon.
 fn outdated_copy(file: &Path, copy: &Value, current: &Value, remedy: &str) -> Option<NodeProblem> {
     let copied = daemons_plugins(copy);
     let current = daemons_plugins(current);
@@ -201,7 +203,9 @@ fn outdated_copy(file: &Path, copy: &Value, current: &Value, remedy: &str) -> Op
             .filter_map(Value::as_object)
             .flat_map(|plugin| plugin.keys())
             .map(String::as_str);
-        keys.extend(keys_of_either.filter(|key| copied[key] != current[key]));
+        let is_followed =
+            |key: &str| current["type"] == "heddle-bridge" && !COPIED_KEYS.contains(&key);
+        keys.extend(keys_of_either.filter(|key| copied[key] != current[key] && !is_followed(key)));
     }
     if keys.is_empty() {
         return None;

@@ -8,6 +8,7 @@ use local_node::client;
 use node_api::config::MembershipKind;
 use node_api::status::{About, PeerState, Status, Warning};
 
+use super::containers::fetch;
 use super::context::Context;
 use super::problem::NodeProblem;
 use crate::cluster::TooOld;
@@ -121,6 +122,22 @@ pub fn etcd(context: &mut Context) -> Option<Vec<NodeProblem>> {
 /// Checks that the Kubernetes API is reachable.
 pub fn api(context: &mut Context) -> Option<Vec<NodeProblem>> {
     source_warnings(context, API, MembershipKind::Kubernetes)
+}
+
+/// Checks that the admission policy, if it is installed, covers the account of the daemon's pod.
+/// Prints nothing if the check passes.
+pub fn admission(context: &mut Context) -> Option<Vec<NodeProblem>> {
+    if !context.config.is_in_pod() {
+        return None;
+    }
+    let answer = fetch::<Option<String>>(context.config, "/ineffective-admission-policy");
+    // The `daemon` check reports a daemon that does not answer.
+    let policy = answer.ok()??;
+    Some(vec![NodeProblem::error(
+        format!("ValidatingAdmissionPolicy {policy}"),
+        "it does not cover the daemon's service account, so one node's token can change every Node",
+        "give the account a name that ends with \"heddle\", and check that a ValidatingAdmissionPolicyBinding has this \"policyName\"",
+    )])
 }
 
 /// Checks that no other process holds one of the daemon's ports.

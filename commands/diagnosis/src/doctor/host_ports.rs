@@ -58,7 +58,7 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     context.nft.chain(PLUGINS_TABLE, OWN_CHAIN).ok()??;
     let inventory = Inventory::read(&mut context.route, context.config).ok()?;
     let mut ports = Vec::new();
-    for attached in runtime::local().attachments(&context.config.network) {
+    for attached in runtime::attachments(&context.config.network) {
         for pod in inventory.addresses_of(&attached.attachment) {
             let mappings = PortMapping::all_of(&attached).into_iter();
             ports.extend(mappings.map(|mapping| PodPort {

@@ -57,13 +57,15 @@ pub fn bypassing_gateway(context: &mut Context) -> Vec<ContainerEnd> {
     ends
 }
 
-/// The ids of the containers that deliberately changed their interface after ADD.
-pub fn rearranged(context: &mut Context) -> BTreeSet<String> {
-    readable_container_ends(context)
-        .into_iter()
-        .filter(|end| end.is_rearranged)
-        .map(|end| end.container)
-        .collect()
+/// The ids of the containers that deliberately changed their interface after ADD. `None` if no
+/// container is visible.
+pub fn rearranged(context: &mut Context) -> Option<BTreeSet<String>> {
+    let ends = readable_container_ends(context);
+    if ends.is_empty() {
+        return None;
+    }
+    let rearranged = ends.into_iter().filter(|end| end.is_rearranged);
+    Some(rearranged.map(|end| end.container).collect())
 }
 
 /// The container end of a veth pair.

@@ -136,7 +136,7 @@ fn by_id_prefix(network: &str, prefix: &str) -> Option<TraceEnd> {
     if prefix.len() < MIN_ID_PREFIX {
         return None;
     }
-    let cached = runtime::local().attachments(network);
+    let cached = runtime::attachments(network);
     let is_configured = |lease: &&Lease| {
         let conf = cached
             .iter()
@@ -160,7 +160,7 @@ fn by_id_prefix(network: &str, prefix: &str) -> Option<TraceEnd> {
 /// Finds a pod by name in the runtime's cached ADD results. Entries for deleted sandboxes are
 /// skipped.
 fn by_name(network: &str, text: &str) -> Result<Option<TraceEnd>, Error> {
-    let cached = runtime::local().attachments(network);
+    let cached = runtime::attachments(network);
     let mut found: Vec<(PodName, TraceEnd)> = Vec::new();
     for attachment in &cached {
         let Some(name) = PodName::of(attachment) else {

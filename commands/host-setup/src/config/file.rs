@@ -38,7 +38,7 @@ pub fn check_not_kubernetes(settings: &Settings, text: &ConfigText) -> Result<()
             .is_ok_and(|config| config.membership == MembershipKind::Kubernetes)
     {
         return Err(Failure::configuration(
-            "on Kubernetes, the settings come from the Helm chart or the ConfigMap: run `helm upgrade heddle CHART --reuse-values --set config.KEY=VALUE`; for a daemon outside a pod, use `heddle config set --force`",
+            "on Kubernetes, the settings come from the Helm chart or the ConfigMap: run `helm upgrade heddle CHART --reset-then-reuse-values --set config.KEY=VALUE`; for a daemon outside a pod, use `heddle config set --force`",
         ));
     }
     Ok(())

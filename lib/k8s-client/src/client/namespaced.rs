@@ -61,7 +61,7 @@ impl Client {
         patch: &Value,
     ) -> Result<(), ApiError> {
         let path = format!("{}/{name}", path(kind, namespace));
-        self.patch_path(kind.plural(), &path, patch).await?;
+        self.patch_path(kind.plural(), &path, "", patch).await?;
         Ok(())
     }
 
@@ -78,22 +78,23 @@ impl Client {
     ) -> Result<(), ApiError> {
         let resource = format!("{}/status", kind.plural());
         let path = format!("{}/{name}/status", path(kind, namespace));
-        self.patch_path(&resource, &path, patch).await?;
+        self.patch_path(&resource, &path, "", patch).await?;
         Ok(())
     }
 
-    /// Returns the patched object.
+    /// Returns the patched object. `options` is appended to the query.
     pub(super) async fn patch_path(
         &self,
         resource: &str,
         path: &str,
+        options: &str,
         patch: &Value,
     ) -> Result<Bytes, ApiError> {
         let action = Action {
             verb: "patch",
             resource,
         };
-        let target = format!("{path}?fieldManager={FIELD_MANAGER}");
+        let target = format!("{path}?fieldManager={FIELD_MANAGER}{options}");
         self.transport
             .patch(action, &target, patch.to_string().into())
             .await

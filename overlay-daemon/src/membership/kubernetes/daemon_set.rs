@@ -6,24 +6,30 @@ use policy::{LabelRequirement, LabelSelector, Labels};
 use serde::Deserialize;
 
 /// The manifests allow `list`, but not `get`.
-const DAEMON_SETS: Kind = Kind::new("/apis/apps/v1/namespaces/heddle/daemonsets");
-const ALL_DAEMON_SETS: Kind = Kind::new("/apis/apps/v1/daemonsets");
-const OWN_NAME: &str = "heddle";
+const DAEMON_SETS: Kind = Kind::new("/apis/apps/v1/daemonsets");
+/// The label of Heddle's pods. kustomize can change the DaemonSet's name and namespace.
+const OWN_LABEL: (&str, &str) = ("app.kubernetes.io/name", "heddle");
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct DaemonSet {
     #[serde(deserialize_with = "lenient::field")]
-    metadata: Metadata,
-    #[serde(deserialize_with = "lenient::field")]
     spec: DaemonSetSpec,
+}
+
+impl DaemonSet {
+    fn is_own(&self) -> bool {
+        let (key, value) = OWN_LABEL;
+        let labels = &self.spec.template.metadata.labels;
+        labels.get(key).is_some_and(|found| found == value)
+    }
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Metadata {
     #[serde(deserialize_with = "lenient::field")]
-    name: String,
+    labels: Labels,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -36,6 +42,8 @@ struct DaemonSetSpec {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct PodTemplate {
+    #[serde(deserialize_with = "lenient::field")]
+    metadata: Metadata,
     #[serde(deserialize_with = "lenient::field")]
     spec: PodSpec,
 }
@@ -93,20 +101,20 @@ struct NodeSelectorTerm {
     match_fields: Vec<LabelRequirement>,
 }
 
-/// Whether the DaemonSet exists, but does not select the Node with this name and these labels.
+/// Whether Heddle has DaemonSets, but none selects the Node with this name and these labels.
 pub(super) async fn excludes(
     client: &Client,
     node: &str,
     labels: &Labels,
 ) -> Result<bool, ApiError> {
-    let mut is_excluded = false;
+    let mut selections = Vec::new();
     let examine = |_, object: DaemonSet| {
-        if object.metadata.name == OWN_NAME {
-            is_excluded = !selects(&object.spec.template.spec, node, labels);
+        if object.is_own() {
+            selections.push(selects(&object.spec.template.spec, node, labels));
         }
     };
     client.list(DAEMON_SETS, examine).await?;
-    Ok(is_excluded)
+    Ok(!selections.is_empty() && !selections.contains(&true))
 }
 
 /// Whether another DaemonSet for this Node mounts a CNI directory, as every pod network's does.
@@ -117,7 +125,7 @@ pub(super) async fn has_other_network(
 ) -> Result<bool, ApiError> {
     let mut is_found = false;
     let examine = |_, object: DaemonSet| is_found |= is_other_network(&object, node, labels);
-    client.list(ALL_DAEMON_SETS, examine).await?;
+    client.list(DAEMON_SETS, examine).await?;
     Ok(is_found)
 }
 
@@ -125,9 +133,7 @@ pub(super) async fn has_other_network(
 fn is_other_network(object: &DaemonSet, node: &str, labels: &Labels) -> bool {
     let pod = &object.spec.template.spec;
     let mut paths = pod.volumes.iter().map(|volume| &volume.host_path.path);
-    object.metadata.name != OWN_NAME
-        && paths.any(|path| path.contains("cni"))
-        && selects(pod, node, labels)
+    !object.is_own() && paths.any(|path| path.contains("cni")) && selects(pod, node, labels)
 }
 
 fn selects(pod: &PodSpec, node: &str, labels: &Labels) -> bool {
@@ -175,7 +181,8 @@ mod tests {
             ("kube-proxy", pod("/lib/modules"), false),
             ("calico-node-windows", elsewhere, false),
         ] {
-            let object = json!({"metadata": {"name": name}, "spec": {"template": {"spec": pod}}});
+            let metadata = json!({"labels": {"app.kubernetes.io/name": name}});
+            let object = json!({"spec": {"template": {"metadata": metadata, "spec": pod}}});
             let object = DaemonSet::deserialize(&object).unwrap();
             let is_found = is_other_network(&object, "n1", &Labels::new());
             assert_eq!(is_found, expected, "{name}");

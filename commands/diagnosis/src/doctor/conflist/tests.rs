@@ -11,8 +11,9 @@ const ISTIO: &str = "02-istio-cni.conflist";
 const THIN: &str = "00-multus.conflist";
 const THICK: &str = "00-multus.conf";
 
+/// Both plugins' entries depend on `mtu`.
 fn conflist(mtu: u32) -> Value {
-    json!({"cniVersion": "1.0.0", "name": "heddle", "plugins": [{"type": "heddle-bridge", "mtu": mtu}, {"type": "heddle-portmap"}]})
+    json!({"cniVersion": "1.0.0", "name": "heddle", "plugins": [{"type": "heddle-bridge", "mtu": mtu}, {"type": "heddle-portmap", "reservedPorts": [mtu]}]})
 }
 
 fn flannel() -> Value {
@@ -77,7 +78,7 @@ fn outdated_copy_is_named_with_its_owner() {
         let problem = problem(&files).unwrap();
         assert!(problem.subject.ends_with(subject), "{problem}");
         assert!(
-            problem.cause.ends_with("old values of \"mtu\""),
+            problem.cause.ends_with("old values of \"reservedPorts\""),
             "{problem}"
         );
         assert!(problem.remedy.unwrap().contains(owner));
