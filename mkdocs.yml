@@ -81,6 +81,7 @@ nav:
       - operate/kubectl.md
       - concepts/policy.md
       - guides/write-policies.md
+      - guides/node-access.md
       - guides/allow-domains.md
       - guides/replace-kube-proxy.md
       - concepts/services.md

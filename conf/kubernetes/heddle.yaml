@@ -64,6 +64,15 @@ rules:
     resources: [endpointslices]
     resourceNames: [kubernetes]
     verbs: [get]
+  # The cluster CIDRs, unless config.yaml has them. A Role would not stay in kube-system if kustomize sets a namespace.
+  - apiGroups: [""]
+    resources: [configmaps]
+    resourceNames: [kubeadm-config, kube-proxy]
+    verbs: [get]
+  # Only while `heddle doctor` runs, to test admission-policy.yaml.
+  - apiGroups: [admissionregistration.k8s.io]
+    resources: [validatingadmissionpolicies]
+    verbs: [list]
   # patch: set the annotations heddle.dev/* and the condition NetworkUnavailable of this node. This does not include taints and
   # the rest of the specification. RBAC cannot restrict it to one Node and to these fields: admission-policy.yaml does.
   - apiGroups: [""]
@@ -77,32 +86,6 @@ metadata:
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
-  name: heddle
-subjects:
-  - kind: ServiceAccount
-    name: heddle
-    namespace: heddle
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: Role
-metadata:
-  name: heddle
-  namespace: kube-system
-rules:
-  # get: read the cluster CIDRs, unless config.yaml has them.
-  - apiGroups: [""]
-    resources: [configmaps]
-    resourceNames: [kubeadm-config, kube-proxy]
-    verbs: [get]
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: RoleBinding
-metadata:
-  name: heddle
-  namespace: kube-system
-roleRef:
-  apiGroup: rbac.authorization.k8s.io
-  kind: Role
   name: heddle
 subjects:
   - kind: ServiceAccount
@@ -190,6 +173,7 @@ spec:
             - name: HEDDLE_NODE_NAME
               valueFrom:
                 fieldRef:
+                  apiVersion: v1
                   fieldPath: spec.nodeName
             # /proc/sys is read-only in a container.
             - name: HEDDLE_SYSCTL_DIR
@@ -263,7 +247,7 @@ spec:
               - downwardAPI:
                   items:
                     - path: namespace
-                      fieldRef: {fieldPath: metadata.namespace}
+                      fieldRef: {apiVersion: v1, fieldPath: metadata.namespace}
 ---
 # Restricts each daemon to its own Node. The API server adds the name of the node to the credentials of a pod's service account token. With
 # this policy, a token that was stolen from one node cannot change the annotations or the status of another one.
@@ -274,14 +258,19 @@ metadata:
 spec:
   failurePolicy: Fail
   matchConstraints:
+    matchPolicy: Equivalent
+    namespaceSelector: {}
+    objectSelector: {}
     resourceRules:
       - apiGroups: [""]
         apiVersions: [v1]
         operations: [UPDATE]
         resources: [nodes, nodes/status]
+        scope: "*"
   matchConditions:
+    # kustomize can move the account to another namespace, and give its name a prefix.
     - name: is-heddle
-      expression: request.userInfo.username == "system:serviceaccount:heddle:heddle"
+      expression: request.userInfo.username.matches("^system:serviceaccount:.*heddle$")
   variables:
     - name: nodeName
       expression: request.userInfo.extra[?"authentication.kubernetes.io/node-name"][0].orValue("")
@@ -314,11 +303,15 @@ metadata:
 spec:
   failurePolicy: Fail
   matchConstraints:
+    matchPolicy: Equivalent
+    namespaceSelector: {}
+    objectSelector: {}
     resourceRules:
       - apiGroups: [""]
         apiVersions: [v1]
         operations: [CREATE, UPDATE]
         resources: [nodes, nodes/status]
+        scope: "*"
   matchConditions:
     - name: is-kubelet
       expression: '"system:nodes" in request.userInfo.groups'

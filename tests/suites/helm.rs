@@ -9,6 +9,7 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use lab::kubernetes::find_kind;
+use lab::releases::PREVIOUS;
 use lab::{Case, Need, Node, Output, Result, cases, find};
 use serde_json::{Value, json};
 
@@ -35,6 +36,7 @@ pub fn cases() -> Vec<Case> {
         load_balancer_renders_the_component: [Need::Program("kubectl"), Need::Heddle],
         missing_values_are_accepted,
         reused_default_image_is_migrated,
+        reused_defaults_of_the_previous_chart_change_nothing: [Need::Program("git")],
         egress_changes_only_the_configuration: [Need::Heddle],
         distributions_render_the_overlays: [Need::Program("kubectl")],
         values_reach_the_objects: [Need::Heddle],
@@ -163,6 +165,26 @@ fn load_balancer_renders_the_component() -> Result {
 fn missing_values_are_accepted() -> Result {
     let objects = rendered("--set services=null,apiServers=null,loadBalancer=null,config=null")?;
     expect_equal(&objects, &rendered("")?)
+}
+
+/// `--reuse-values` replaces the chart's defaults with the installed chart's. A new default
+/// therefore needs a new key, whose absence selects it.
+fn reused_defaults_of_the_previous_chart_change_nothing() -> Result {
+    let directory = tempfile::tempdir()?;
+    let script = format!(
+        "cp -r {workspace}/conf/helm/heddle {chart}
+         git -C {workspace} -c safe.directory='*' show {PREVIOUS}:conf/helm/heddle/values.yaml >{chart}/values.yaml",
+        workspace = find::workspace().canonicalize()?.display(),
+        chart = directory.path().join("heddle").display(),
+    );
+    let copied = std::process::Command::new("sh")
+        .args(["-ec", &script])
+        .output()?;
+    ensure!(copied.status.success(), "{copied:?}");
+    let chart = directory.path().join("heddle");
+    let output = helm(&TEMPLATE.replace("CHART", &chart.to_string_lossy()))?;
+    ensure!(output.status.success(), "{output:?}");
+    expect_equal(&objects(&output.stdout)?, &rendered("")?)
 }
 
 /// If `--reuse-values` carries over an old chart's default image, that image is replaced. An image
@@ -312,7 +334,7 @@ fn usual_values_reach_the_pods() -> Result {
         "{imagePullSecrets: [{name: registry}], imagePullPolicy: Always, affinity: {nodeAffinity: {}}, priorityClassName: high,
           commonLabels: {team: a}, commonAnnotations: {note: b}, podLabels: {app.kubernetes.io/name: other, tier: c},
           podAnnotations: {scrape: 'true'}, env: [{name: HEDDLE_LOG, value: debug}], updateStrategy: {type: OnDelete},
-          admissionPolicy: false, seLinuxOptions: {type: super_t}, config: {vni: 2}}",
+          disabledProtections: [admissionPolicy], seLinuxOptions: {type: super_t}, config: {vni: 2}}",
     )?;
     for object in &objects {
         assert_eq!(object["metadata"]["labels"]["team"], "a");

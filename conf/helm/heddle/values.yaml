@@ -1,5 +1,5 @@
 # The defaults render the same objects as conf/kubernetes/base. distributions/ contains values for other distributions.
-# To undo a value, run `helm upgrade` with `--reset-then-reuse-values --set KEY=null`. With --reuse-values, it would stay in effect.
+# Upgrade with --reset-then-reuse-values, and undo a value with `--set KEY=null`. --reuse-values would keep an older chart's defaults.
 
 # For `condition: heddle.enabled` in a chart that depends on this one.
 enabled: true
@@ -119,8 +119,9 @@ updateStrategy:
   rollingUpdate:
     maxUnavailable: 10%
 
-# Restrict each daemon to its own Node, and keep kubelets from changing Heddle's annotations.
-admissionPolicy: true
+# The protections to leave out, for example [admissionPolicy]. That policy restricts each daemon to its own Node, and keeps kubelets
+# from changing Heddle's annotations.
+disabledProtections: []
 
 # The pods' SELinux label. Bottlerocket needs a different type, for example {type: super_t}.
 seLinuxOptions: {type: spc_t, level: s0}

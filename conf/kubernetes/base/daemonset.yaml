@@ -63,6 +63,7 @@ spec:
             - name: HEDDLE_NODE_NAME
               valueFrom:
                 fieldRef:
+                  apiVersion: v1
                   fieldPath: spec.nodeName
             # /proc/sys is read-only in a container.
             - name: HEDDLE_SYSCTL_DIR
@@ -136,4 +137,4 @@ spec:
               - downwardAPI:
                   items:
                     - path: namespace
-                      fieldRef: {fieldPath: metadata.namespace}
+                      fieldRef: {apiVersion: v1, fieldPath: metadata.namespace}

@@ -17,7 +17,7 @@ data:
     vni = 2
     # Nodes drop packets without VXLAN from nodes to which they still use flannel.
     routing = "vxlan"
-    # flannel does not enforce NetworkPolicies. Enable them after the migration.
+    # flannel does not enforce NetworkPolicies. The migration's last step enables them.
     network_policy = false
     # For the health checks of the DaemonSet. The port must be free on each node.
     http = "127.0.0.1:7948"

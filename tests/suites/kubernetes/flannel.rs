@@ -72,6 +72,7 @@ fn migrate(cluster: &SharedCluster) -> Result {
     cluster.expect_healthy_daemons()?;
     measure("the removal of flannel, and Helm", &pods, || {
         run_section(cluster, &pods, "Remove flannel")?;
+        run_section(cluster, &pods, "Enforce NetworkPolicies")?;
         run_section(cluster, &pods, "Hand over to Helm")?;
         run_helm_commands_of_other_pages(cluster, &pods)
     })?;

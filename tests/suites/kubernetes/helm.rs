@@ -60,7 +60,7 @@ fn release(cluster: &mut SharedCluster) -> Result {
     expect_reports_of_all_nodes(cluster)?;
 
     let values = format!(
-        "image={NEXT_IMAGE},metrics.enabled=true,config.grace_seconds=120,admissionPolicy=false"
+        "image={NEXT_IMAGE},metrics.enabled=true,config.grace_seconds=120,disabledProtections={{admissionPolicy}}"
     );
     let upgrade = [
         "upgrade",

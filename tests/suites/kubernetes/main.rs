@@ -31,11 +31,13 @@ mod ingress;
 mod kubectl_plugin;
 mod load_balancers;
 mod manifests;
+mod node_access;
 mod nodes;
 mod operator;
 mod other_networks;
 mod packet_loss;
 mod pod_churn;
+mod previous_chart;
 mod publishing;
 mod rbac;
 mod refusal;
@@ -123,6 +125,8 @@ fn groups() -> Vec<Group> {
                 dns::names_resolve_on_every_node: COREDNS,
                 ingress::rules_select_the_service: TRAEFIK,
                 connectivity::host_network_pods_are_connected,
+                node_access::policy_allows_the_api_server_and_host_network_pods,
+                node_access::node_firewall_covers_node_ports,
                 connectivity::jobs_connect_as_their_first_instruction,
                 bandwidth::annotations_limit_the_bandwidth,
                 pod_churn::simultaneous_pods_get_distinct_addresses,
@@ -169,7 +173,17 @@ fn groups() -> Vec<Group> {
                 api_server::idle_cluster_writes_no_node,
                 rbac::missing_permissions_are_logged,
                 rbac::stolen_token_changes_no_other_node,
+                rbac::doctor_reports_a_policy_that_misses_the_account,
                 helm::release_is_installed_changed_and_removed: HELM,
+            ],
+        },
+        Group {
+            name: "previous_chart",
+            start: None,
+            cases: cases![
+                NEEDS.into_iter().chain(chart::NEEDS);
+                previous_chart::helm_3_upgrades_and_rolls_back,
+                previous_chart::helm_4_upgrades_and_rolls_back,
             ],
         },
         Group {
@@ -270,8 +284,11 @@ fn groups() -> Vec<Group> {
                 NEEDS.into_iter().chain(chart::NEEDS);
                 chart::namespace_may_exist_or_be_created_by_helm,
                 chart::upgrade_keeps_the_namespace_and_replaces_the_image: [Need::Program("git")],
+                chart::reused_values_of_earlier_charts_keep_the_admission_policy: [Need::Program("git")],
+                chart::admission_policy_follows_namespace_and_prefix,
+                chart::client_side_and_server_side_apply_agree,
                 chart::manual::values_are_set_and_undone,
-                chart::manual::undoing_keeps_other_values_and_needs_its_own_flag,
+                chart::manual::undoing_keeps_other_values,
                 chart::manual::upgrade_replaces_a_configmap_that_was_edited_by_hand,
                 chart::manual::upgrade_replaces_the_seccomp_patch,
                 chart::manual::load_balancer_egress_and_bgp_guides_apply,

@@ -24,6 +24,9 @@ pub fn missing_permissions_are_logged() -> Result {
         permissions.retain(|(resource, _)| resource != "customresourcedefinitions");
         // Only a policy with a problem causes one.
         permissions.retain(|(resource, _)| resource != "events");
+        // The daemon does without these.
+        let optional = ["configmaps", "validatingadmissionpolicies"];
+        permissions.retain(|(resource, _)| !optional.contains(&resource.as_str()));
         // `heddle policy suggest` reports these itself.
         permissions.retain(|(resource, _)| {
             ![
@@ -272,5 +275,29 @@ fn remove_network_condition(kubectl: &Kubectl) -> Result {
             "the condition is still present"
         );
         Ok(())
+    })
+}
+
+pub fn doctor_reports_a_policy_that_misses_the_account() -> Result {
+    fixture::with(|cluster| {
+        let kubectl = cluster.kubectl();
+        let path = "/spec/matchConditions/0/expression";
+        let policy = kubectl.get("validatingadmissionpolicy heddle-own-node")?;
+        let expect = |expression: &Value, is_reported: bool| {
+            let patch = json!([{"op": "replace", "path": path, "value": expression}]);
+            let command = "patch validatingadmissionpolicy heddle-own-node --type json -p";
+            kubectl.command(command).arg(patch.to_string()).ok()?;
+            Kubectl::retry(TIMEOUT, "the finding of doctor", || {
+                let output = kubectl.output("-n heddle exec daemonset/heddle -- /heddle doctor")?;
+                let has_finding = output.stdout.contains("heddle-own-node");
+                ensure!(has_finding == is_reported, "{output:?}");
+                Ok(())
+            })
+        };
+        let reported = expect(&json!("false"), true);
+        expect(policy.pointer(path).context(path)?, false)?;
+        let labelled = kubectl.list("nodes -l heddle.dev/dry-run")?;
+        ensure!(labelled.is_empty(), "{labelled:?}");
+        reported
     })
 }

@@ -86,16 +86,14 @@ pub fn values_are_set_and_undone() -> Result {
             assert_eq!(shell.run(STATE)?, initial, "{}: {option}", shell.helm);
         }
 
-        set(shell, "--set admissionPolicy=false")?;
+        set(shell, "--set 'disabledProtections={admissionPolicy}'")?;
         ensure!(!shell.run(STATE)?.contains("heddle-own-node"));
-        undo(shell, "admissionPolicy")?;
+        undo(shell, "disabledProtections")?;
         expect_state(shell, "heddle-own-node")
     })
 }
 
-/// The second half of the test shows why the manual uses a different flag to undo a value: with
-/// `--reuse-values`, setting the value to null has no effect.
-pub fn undoing_keeps_other_values_and_needs_its_own_flag() -> Result {
+pub fn undoing_keeps_other_values() -> Result {
     with_each_helm(|shell| {
         install(shell)?;
         set(shell, "--set config.vni=3,networkPolicy=false")?;
@@ -104,9 +102,7 @@ pub fn undoing_keeps_other_values_and_needs_its_own_flag() -> Result {
         undo(shell, "config.routing")?;
         set(shell, "")?;
         assert_eq!(shell.run(STATE)?, before, "{}", shell.helm);
-
-        set(shell, "--set config.vni=null")?;
-        expect_state(shell, "vni = 3")
+        Ok(())
     })
 }
 
@@ -239,13 +235,14 @@ pub fn flannel_guide_hands_over_to_helm() -> Result {
     const GUIDE: &str = "docs/guides/migrate-from-flannel.md";
     with_each_helm(|shell| {
         follow(shell, "migrate-from-flannel", "Install Heddle")?;
+        follow(shell, "migrate-from-flannel", "Enforce NetworkPolicies")?;
+        expect_state(shell, "network_policy = true")?;
         let mut handover = block(GUIDE, "Hand over to Helm", "helm install")?;
         if shell.helm == HELM_4 {
             handover = handover.replace("--take-ownership", "--take-ownership --server-side=false");
         }
         shell.run(&handover)?;
         ensure!(!shell.run(STATE)?.contains("previous_devices"));
-        set(shell, "--set networkPolicy=true")?;
         shell.run(&block(
             "docs/operate/upgrade.md",
             "Upgrade on Kubernetes",
