@@ -33,6 +33,7 @@ mod explanation;
 mod host;
 mod input;
 mod inventory;
+mod link_scope;
 mod new_pod;
 mod notices;
 mod notifier;

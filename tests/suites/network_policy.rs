@@ -9,6 +9,7 @@ mod crowd;
 mod ipvs;
 mod kube_proxy;
 mod lifecycle;
+mod link_scope;
 mod many_selectors;
 mod new_pods;
 mod node_peers;
@@ -37,6 +38,7 @@ use self::ipvs::policies_apply_to_the_backends_of_ipvs;
 use self::lifecycle::{
     stored_policies_are_current_after_sigterm, unapplied_policies_keep_only_new_pods_away,
 };
+use self::link_scope::link_local_and_broadcast_packets_bypass_no_policy;
 use self::many_selectors::selectors_that_share_a_set_have_their_own_results;
 use self::new_pods::{
     policies_apply_to_the_first_connection_of_a_pod,
@@ -95,6 +97,7 @@ pub fn cases() -> Vec<Case> {
         new_sandboxes_take_over_the_permissions_of_their_pods,
         static_pods_do_not_depend_on_their_mirror_pods,
         static_pods_start_with_the_stored_policies,
+        link_local_and_broadcast_packets_bypass_no_policy: [Need::BridgeNetfilter],
         refused_services_are_reset_with_br_netfilter: SERVICE_NEEDS,
         refused_services_are_reset_without_br_netfilter: SERVICE_NEEDS,
         only_cluster_policies_apply_to_hairpins_with_br_netfilter: SERVICE_NEEDS,

@@ -8,6 +8,7 @@ use netlink::nft::{Chain, Element, Expr, Hook, IpFamily, Key, Op, Transaction, T
 use node_api::names::POLICY_LOG_PREFIX;
 use policy::RuleSet;
 
+use super::link_scope;
 use crate::enforcement::compiled::{self, DENY, REFUSE, change};
 use crate::enforcement::grants;
 use crate::nft::{AddressSet, Operation, destinations, log_limit};
@@ -93,6 +94,7 @@ pub(super) fn fill(
     ] {
         transaction.add_chain(&Chain { name, hook });
     }
+    link_scope::add_chain(transaction);
     grants::add_sets(transaction);
     compiled::add(transaction, rules, compiled::POLICIES);
     for (chain, rule) in fixed_rules(network) {
@@ -148,6 +150,8 @@ fn fixed_rules(network: &LocalNetwork) -> Vec<(&'static str, Expr)> {
     for chain in [PODS, INPUT] {
         rules.push((chain, Expr::ct_state_related().then(Expr::accept())));
     }
+    rules.push((FORWARD, link_scope::between_pods(&network.bridge)));
+    rules.push((INPUT, link_scope::to_node()));
     for packets in prefilters(network) {
         rules.push((FORWARD, packets.then(Expr::goto(PODS))));
     }

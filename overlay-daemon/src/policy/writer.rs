@@ -10,6 +10,7 @@ use nix::errno::Errno;
 use node_api::config::Config;
 use policy::{Changes, RuleSet};
 
+use super::link_scope;
 use super::table::{self, LocalNetwork, ServiceReset};
 use crate::enforcement::compiled;
 use crate::enforcement::grants;
@@ -24,6 +25,7 @@ pub(super) struct TableWriter<T> {
     others: Option<BTreeSet<IpAddr>>,
     /// The addresses of the local pods that no policy selects.
     unselected: BTreeSet<IpAddr>,
+    has_selected_pods: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,6 +51,7 @@ impl<T: ManagedTable> TableWriter<T> {
             log_group: config.flow_log_group,
             others: None,
             unselected: BTreeSet::new(),
+            has_selected_pods: false,
         }
     }
 
@@ -76,6 +79,7 @@ impl<T: ManagedTable> TableWriter<T> {
         answer_store: &mut AnswerStore,
         others: impl Iterator<Item = &'a IpAddr> + Clone,
     ) -> netlink::Result<WriteOutcome> {
+        let had_selected_pods = self.has_selected_pods;
         let were_unselected = self.note_selection(rules, others.clone());
         // A patch needs an intact table with the same pod CIDRs and the same pods outside
         // Kubernetes.
@@ -97,6 +101,14 @@ impl<T: ManagedTable> TableWriter<T> {
                     table::change_known(transaction, operation, known.difference(written));
                 }
                 table::UNSELECTED.update(transaction, &were_unselected, &self.unselected);
+                if self.has_selected_pods != had_selected_pods {
+                    let operation = if had_selected_pods {
+                        Operation::Delete
+                    } else {
+                        Operation::Add
+                    };
+                    link_scope::restrict(transaction, operation, &self.network.bridge);
+                }
                 compiled::update(transaction, changes, rules, compiled::POLICIES);
                 grants::change(transaction, &grants);
             });
@@ -127,6 +139,7 @@ impl<T: ManagedTable> TableWriter<T> {
     ) -> BTreeSet<IpAddr> {
         let mut unselected = rules.known.clone();
         unselected.extend(others);
+        self.has_selected_pods = !rules.ingress.is_empty() || !rules.egress.is_empty();
         let mut has_stray_pods = false;
         for pod in rules.ingress.keys().chain(rules.egress.keys()) {
             unselected.remove(pod);
@@ -153,6 +166,9 @@ impl<T: ManagedTable> TableWriter<T> {
                     self.network.log_group = log_group;
                     table::fill(transaction, &self.network, known, rules);
                     table::UNSELECTED.update(transaction, &BTreeSet::new(), &self.unselected);
+                    if self.has_selected_pods {
+                        link_scope::restrict(transaction, Operation::Add, &self.network.bridge);
+                    }
                     grants::change(transaction, grants);
                 })
         };

@@ -339,7 +339,7 @@ pub fn node_local_dns_is_allowed_by_its_address() -> Result {
 }
 
 /// With ClusterNetworkPolicies, and this value of `bridge-nf-call-iptables`.
-fn testbed(br_netfilter: u8) -> Result<Testbed> {
+pub fn testbed(br_netfilter: u8) -> Result<Testbed> {
     let objects = FakeObjects::default();
     define_kind(&objects);
     let testbed = Testbed::with_objects(objects, 24, "")?;

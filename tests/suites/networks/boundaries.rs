@@ -37,7 +37,7 @@ pub fn expect_datagram(from: &Space, destination: &str, to: &Space, arrives: boo
 }
 
 /// The link-local address of an interface as a container writes it, as soon as it is usable.
-fn link_local(space: &Space, interface: &str) -> Result<String> {
+pub fn link_local(space: &Space, interface: &str) -> Result<String> {
     let script = format!(
         "ip -6 -o address show dev {interface} scope link -tentative | grep -o 'fe80[^/]*'"
     );
