@@ -3,6 +3,7 @@
 
 use std::net::IpAddr;
 
+pub use cni_plugins::{check as check_attachment, gained_keys};
 pub use egress::{EXCLUDE_ANNOTATION as EGRESS_EXCLUDE_ANNOTATION, Treatment as EgressTreatment};
 use ipnetwork::IpNetwork;
 use netlink::Handle;

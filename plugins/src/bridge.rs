@@ -77,7 +77,11 @@ impl Plugin for Bridge {
     fn check(&self, call: &Call) -> Result<()> {
         let conf = BridgeConf::from_call(call)?;
         ipam::check(call)?;
-        check::check(call, &conf)
+        let Some(file) = &conf.status_file else {
+            return check::check(call, &conf);
+        };
+        let call = node_status::without_ended_protections(file, call);
+        check::check(&call, &BridgeConf::from_call(&call)?)
     }
 
     fn gc(&self, call: &Call) -> Result<()> {

@@ -62,6 +62,7 @@ use cni::{Call, Plugin, netavark};
 pub use self::maintenance::repair;
 use self::maintenance::vanished::{self, AfterCleanup};
 pub use self::portmap::published_targets;
+pub use self::shared::records::gained_keys;
 use self::shared::{call_metrics, link_removal, records};
 
 /// The plugins by `type`. Each is also available as `heddle-<type>`.
@@ -113,19 +114,17 @@ pub fn run() -> ExitCode {
     }
 }
 
-/// Runs a plugin's CHECK in this process, and returns the keys that it has ignored because the
-/// configuration gained them after ADD.
+/// Runs a plugin's CHECK in this process, without the call's [`gained_keys`].
 ///
 /// # Errors
 /// Code 999 for a missing or changed object; code 7 if the plugin is not one of Heddle's.
-pub fn check(mut call: Call) -> cni::Result<Vec<String>> {
+pub fn check(mut call: Call) -> cni::Result<()> {
     let kind = &call.conf.plugin_type;
     let plugin = find_plugin(&plugin_name(kind))
         .ok_or_else(|| cni::Error::invalid_value("type", kind, "Heddle has no such plugin"))?;
-    let gained = records::gained_keys(&call);
+    let gained = gained_keys(&call);
     call.conf.remove_keys(&gained);
-    plugin.check(&call)?;
-    Ok(gained)
+    plugin.check(&call)
 }
 
 /// Serves one CNI call and times it for the daemon's metrics.

@@ -177,10 +177,10 @@ fn reused_defaults_of_the_previous_chart_change_nothing() -> Result {
         workspace = find::workspace().canonicalize()?.display(),
         chart = directory.path().join("heddle").display(),
     );
-    let copied = std::process::Command::new("sh")
+    Node::new("copy")?
+        .command("sh")
         .args(["-ec", &script])
-        .output()?;
-    ensure!(copied.status.success(), "{copied:?}");
+        .ok()?;
     let chart = directory.path().join("heddle");
     let output = helm(&TEMPLATE.replace("CHART", &chart.to_string_lossy()))?;
     ensure!(output.status.success(), "{output:?}");

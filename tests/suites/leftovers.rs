@@ -193,7 +193,7 @@ fn outdated_conflist_adds_pods_to_the_current_subnet() -> Result {
     let mut nodes =
         NODES.map(|(name, endpoints, number)| new_node(name, &endpoints.join(","), number));
     nodes[0] = new_node(name, &endpoints.join(","), 9);
-    server.update_nodes(nodes.clone().into());
+    server.update_nodes(nodes.into());
     member.start()?;
     member.wait_ready(2)?;
 
@@ -203,10 +203,10 @@ fn outdated_conflist_adds_pods_to_the_current_subnet() -> Result {
     ensure!(result.contains("10.32.9.2/24"), "{result}");
 
     // The plugin of 0.7.0 leaves the former gateway on the bridge.
+    sh(member.node.space(), "ip address add 10.32.1.1/24 dev cbr0")?;
+    member.stop(false)?;
+    member.start()?;
     let node = member.node.space();
-    sh(node, "ip address add 10.32.1.1/24 dev cbr0")?;
-    nodes[1] = new_node(NODES[1].0, &NODES[1].1.join(","), 1);
-    server.update_nodes(nodes.into());
     wait::until(wait::TIMEOUT, "the removal of the former gateway", || {
         let addresses = sh(node, "ip -4 address show cbr0")?;
         ensure!(!addresses.contains("10.32.1.1/"), "{addresses}");

@@ -26,7 +26,7 @@ exclusions:
     remedy: "set config.multicast to false"
   - when:
       - {"key":"network_policy","test":"is","with":"true"}
-      - {"key":"ingress_policy","test":"isSet"}
+      - {"key":"ingress_policy","test":"isNot","with":"open"}
     remedy: "remove config.ingress_policy, or set config.network_policy to false"
   - when:
       - {"key":"load_balancer.egress","test":"is","with":"true"}
@@ -54,7 +54,7 @@ exclusions:
     remedy: "set config.multicast to false, or set config.network_policy to false"
   - when:
       - {"key":"multicast","test":"is","with":"true"}
-      - {"key":"ingress_policy","test":"isSet"}
+      - {"key":"ingress_policy","test":"isNot","with":"open"}
     remedy: "set config.multicast to false, or remove config.ingress_policy"
   - when:
       - {"key":"multicast","test":"is","with":"true"}

@@ -119,8 +119,8 @@ updateStrategy:
   rollingUpdate:
     maxUnavailable: 10%
 
-# The protections to leave out, for example [admissionPolicy]. That policy restricts each daemon to its own Node, and keeps kubelets
-# from changing Heddle's annotations.
+# The admission policy restricts each daemon to its own Node, and keeps kubelets from changing Heddle's annotations.
+# The protections to leave out, for example [admissionPolicy].
 disabledProtections: []
 
 # The pods' SELinux label. Bottlerocket needs a different type, for example {type: super_t}.

@@ -211,8 +211,7 @@ pub struct Config {
     pub ingress_policy: Option<IngressPolicy>,
     /// Additional plugins for the conflist. Each is a table with `type` and that plugin's options.
     pub chained_plugins: Vec<ChainedPlugin>,
-    /// `kubernetes`: whether NetworkPolicies are enforced. Default: `true`, unless another setting
-    /// conflicts.
+    /// `kubernetes`: whether NetworkPolicies are enforced. Default: `true`.
     pub network_policy: bool,
     /// `network_policy`: the resolvers whose answers are trusted for `domainNames`, listed by the
     /// addresses that pods query. Default: the cluster's DNS Service and NodeLocal DNSCache.

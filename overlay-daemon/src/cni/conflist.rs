@@ -108,8 +108,7 @@ impl Conflist {
         Ok(())
     }
 
-    /// Deletes the bridge if it was set up for different pod CIDRs, and otherwise its gateway
-    /// addresses for other nodes' CIDRs.
+    /// Deletes the bridge if it was set up for different pod CIDRs.
     ///
     /// # Errors
     /// If the bridge still has pods.
@@ -133,13 +132,14 @@ impl Conflist {
                 self.is_on_kubernetes(),
             )?;
         }
-        self.delete_foreign_gateways(pod_cidrs)
+        Ok(())
     }
 
-    /// An older plugin adds such an address if it is called with an outdated copy of the conflist.
-    /// The address stays while a pod depends on it.
-    fn delete_foreign_gateways(&self, pod_cidrs: &[IpNetwork]) -> Result<(), Problem> {
+    /// Deletes the bridge's gateway addresses for other nodes' CIDRs, which an older plugin adds if
+    /// it gets an outdated copy of the conflist. Returns whether one stays because a pod needs it.
+    pub(super) fn delete_foreign_gateways(&self, pod_cidrs: &[IpNetwork]) -> Result<bool, Problem> {
         let config = &self.config;
+        let mut is_needed = false;
         for subnet in bridge::subnets(&config.bridge)? {
             let contains_subnet = |range: &IpNetwork| range.contains(subnet.ip());
             if !config.cluster_cidrs.iter().any(contains_subnet)
@@ -149,11 +149,13 @@ impl Conflist {
                 continue;
             }
             let leases = leases(&config.network)?;
-            if !leases.iter().any(|lease| subnet.contains(lease.address)) {
+            if leases.iter().any(|lease| subnet.contains(lease.address)) {
+                is_needed = true;
+            } else {
                 bridge::delete_gateway(&config.bridge, subnet)?;
             }
         }
-        Ok(())
+        Ok(is_needed)
     }
 
     /// Whether `pod_cidrs` would replace a pod CIDR in the file. Adding or removing an address

@@ -81,6 +81,7 @@ struct FileWriter {
     status_file: StatusFile,
     /// The conflist's entry for `heddle-bridge`, as of the last check.
     plugin: Option<Value>,
+    may_have_foreign_gateways: bool,
     /// The content of the status file, or why it cannot be written.
     written: Result<NodeStatus, Problem>,
 }
@@ -95,6 +96,7 @@ impl FileWriter {
             state,
             status_file: StatusFile::new(config),
             plugin: None,
+            may_have_foreign_gateways: true,
             written: Ok(NodeStatus {
                 verdict: Verdict::Unknown,
                 plugin: None,
@@ -179,6 +181,14 @@ impl FileWriter {
             spawn_blocking(move || conflist.delete_outdated_bridge(&cidrs))
                 .await
                 .map_err(|panic| Problem::new("conflist", panic))??;
+        }
+        // After a change of the pod CIDRs, the bridge is replaced instead.
+        if self.may_have_foreign_gateways && !self.conflist.has_other_cidrs(&cidrs) {
+            let (conflist, cidrs) = (self.conflist.clone(), cidrs.clone());
+            self.may_have_foreign_gateways =
+                spawn_blocking(move || conflist.delete_foreign_gateways(&cidrs))
+                    .await
+                    .map_err(|panic| Problem::new("conflist", panic))??;
         }
         match inputs.mtu {
             Some(mtu) if !self.conflist.is_current(&cidrs, mtu) => {

@@ -10,7 +10,7 @@ use std::path::Path;
 
 use cni::{Call, Code, Error, Result, files};
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 /// The file's content, in the format of a STATUS error reply. Code 0 means no error.
 #[derive(Debug, Default, Deserialize)]
@@ -19,7 +19,14 @@ struct NodeStatus {
     code: u32,
     msg: String,
     /// This plugin's entry in the daemon's conflist, with the network's `name`.
-    plugin: Value,
+    plugin: Map<String, Value>,
+}
+
+impl NodeStatus {
+    /// `None` if the call is for another network, or the daemon is of an older release.
+    fn plugin_for(self, call: &Call) -> Option<Map<String, Value>> {
+        (*self.plugin.get("name")? == call.conf.name).then_some(self.plugin)
+    }
 }
 
 /// Returns the error in the file, for STATUS.
@@ -49,12 +56,29 @@ pub fn current_call(file: &Path, call: &Call) -> Result<Call> {
         return Err(later(status.msg));
     }
     let mut call = call.clone();
-    if let Value::Object(plugin) = status.plugin
-        && plugin.get("name").and_then(Value::as_str) == Some(&call.conf.name)
-    {
+    if let Some(mut plugin) = status.plugin_for(&call) {
+        // Without the capability that comes with this key, the plugin would miss an egress limit.
+        if call.conf.raw()["clsact"] != true {
+            plugin.remove("clsact");
+        }
         call.conf.replace_plugin_keys(plugin);
     }
     Ok(call)
+}
+
+/// Returns the call without the protections that the daemon has turned off, and that ADD has
+/// therefore left out although an outdated copy asks for them.
+pub fn without_ended_protections(file: &Path, call: &Call) -> Call {
+    let mut call = call.clone();
+    // Without a status, ADD has not changed the configuration either.
+    if let Some(plugin) = read(file).ok().and_then(|status| status.plugin_for(&call)) {
+        let mut ended = ["sourceCheck", "portIsolation", "policySocket"]
+            .map(String::from)
+            .to_vec();
+        ended.retain(|key| plugin.get(key).is_none_or(|value| *value == false));
+        call.conf.remove_keys(&ended);
+    }
+    call
 }
 
 /// # Errors

@@ -88,7 +88,10 @@ pub fn pods_of_multus_are_listed_traced_and_checked() -> Result {
     let link = listed["interface"].as_str().context("no link")?;
     sh(node, &format!("bridge link set dev {link} hairpin off"))?;
     let (_, findings) = doctor(member, "")?;
-    for text in ["shop/web: hairpin is off", "1 of 2 containers: not checked"] {
+    for text in [
+        "shop/web: hairpin is off",
+        "1 of 2 containers: cannot be checked",
+    ] {
         let has_text = |it: &Value| it["text"].as_str().is_some_and(|it| it.contains(text));
         ensure!(findings.iter().any(has_text), "{text}: {findings:#?}");
     }

@@ -12,7 +12,7 @@ pub fn page() -> Result<String> {
     Ok(format!(
         "[Security](../concepts/security.md#privileges) explains why Heddle needs these privileges. The plugins run with the privileges of the container runtime.\n\n\
          ## Capabilities of the units\n\n| unit | capabilities | purpose |\n|---|---|---|\n{}\n\
-         ## Capabilities of the containers\n\nThe Helm chart grants the same capabilities as these manifests. It omits `CAP_BPF` if neither `fastPath` nor \
+         ## Capabilities of the containers\n\nThe Helm chart grants the same capabilities as these manifests. It omits `CAP_BPF` if none of `fastPath`, `networkPolicy` and \
          `loadBalancer` is enabled.\n\n| file | container | capabilities | host namespaces |\n|---|---|---|---|\n{}\n\
          ## Kubernetes RBAC permissions\n{}",
         units()?,

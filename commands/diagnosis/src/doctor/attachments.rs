@@ -2,12 +2,13 @@
 //! objects that another program removed.
 
 use cni::runtime::{Conflist, Runtime, RuntimeConf, check_calls};
-use cni::{AddResult, Code};
+use cni::{Call, Code, identity};
 use installer::upkeep;
 use itertools::Itertools;
 use netlink::netns::Netns;
 use node_api::config::Config;
 use node_host::runtime;
+use overlay_daemon::inspect::{check_attachment, gained_keys};
 
 use super::context::Context;
 use super::problem::NodeProblem;
@@ -40,22 +41,27 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let direct = pods.iter().map(|(conf, _)| conf);
     pods.extend(runtime::delegated(&config.network, direct));
     pods.retain(|(conf, _)| existing.contains(&conf.attachment));
-    let unrecorded = existing.len() - pods.len();
 
-    let mut skipped = Vec::new();
     let mut problems = Vec::new();
-    let mut unprotected = Vec::new();
+    let mut skipped = Vec::new();
+    let mut older_pods = PROTECTIONS.map(|key| (key, Vec::new()));
     for (pod, result) in &pods {
-        if rearranged.contains(&pod.attachment.container_id) {
-            skipped.push("the interface was rearranged on purpose".to_owned());
-            continue;
-        }
         if !has_netns(pod) {
-            skipped.push("the network namespace is unknown".to_owned());
+            skipped.push("the runtime has recorded no usable network namespace".to_owned());
             continue;
         }
-        match check_pod(&list, pod, result) {
-            Ok(protections) => unprotected.extend(protections.into_iter().map(|key| (key, pod))),
+        let calls = check_calls(&list, pod, result);
+        let missing = calls.first().map(missing_keys).unwrap_or_default();
+        for (key, older) in &mut older_pods {
+            if missing.iter().any(|missing| missing == key) {
+                older.push(name(pod));
+            }
+        }
+        if rearranged.contains(&pod.attachment.container_id) || problems.len() == LISTED {
+            continue;
+        }
+        match calls.into_iter().try_for_each(check_attachment) {
+            Ok(()) => {}
             // The plugins report a missing or changed object with this code.
             Err(error) if error.code == Code::Internal => problems.push(NodeProblem::error(
                 format!("{workload} {}", name(pod)),
@@ -64,56 +70,40 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
             )),
             Err(error) => skipped.push(error.msg),
         }
-        if problems.len() == LISTED {
-            break;
+    }
+    for attachment in &existing {
+        let is_recorded = pods.iter().any(|(conf, _)| conf.attachment == *attachment);
+        if !is_recorded && inventory.has_link(&identity::host_link_name(attachment)) {
+            skipped.push("the runtime's cache has no entry".to_owned());
         }
     }
-    for (key, older) in unprotected
-        .into_iter()
-        .into_group_map()
-        .into_iter()
-        .sorted_by_key(|it| it.0)
-    {
-        let listed = older.iter().take(LISTED).map(|pod| name(pod)).join(", ");
+
+    let some = |count: usize| format!("{count} of {} {workload}s", existing.len());
+    for (key, older) in older_pods.iter().filter(|(_, older)| !older.is_empty()) {
+        let listed = older.iter().take(LISTED).join(", ");
         problems.push(NodeProblem::warning(
-            format!("{} of {} {workload}s", older.len(), pods.len()),
+            some(older.len()),
             format!(
                 "created before the conflist had \"{key}\", which therefore does not apply: {listed}"
             ),
             "they keep working; recreate them when convenient",
         ));
     }
-    let no_record = "the runtime's cache has no entry".to_owned();
-    skipped.extend(std::iter::repeat_n(no_record, unrecorded));
-    skipped.sort();
-    for (count, reason) in skipped.iter().dedup_with_count().take(LISTED) {
-        problems.push(NodeProblem::ok(
-            format!("{count} of {} {workload}s", existing.len()),
-            format!("not checked, because {reason}"),
-        ));
+    for (count, reason) in skipped.iter().sorted().dedup_with_count().take(LISTED) {
+        problems.push(NodeProblem::unknown(some(count), reason));
+    }
+    if !rearranged.is_empty() {
+        let state = "not checked, because they have rearranged their interface";
+        problems.push(NodeProblem::ok(some(rearranged.len()), state));
     }
     Some(problems)
 }
 
-/// Runs each plugin's CHECK. Returns the [`PROTECTIONS`] that the conflist has, but that the pod
-/// was created without.
-fn check_pod(
-    list: &Conflist,
-    pod: &RuntimeConf,
-    result: &AddResult,
-) -> cni::Result<Vec<&'static str>> {
-    let mut missing = Vec::new();
-    for call in check_calls(list, pod, result) {
-        let mut enabled = PROTECTIONS.to_vec();
-        enabled.retain(|key| call.conf.raw()[key] != false);
-        let gained = cni_plugins::check(call)?;
-        missing.extend(
-            enabled
-                .into_iter()
-                .filter(|key| gained.iter().any(|it| it == key)),
-        );
-    }
-    Ok(missing)
+/// The keys that are on in the call's configuration, but that it lacked during ADD.
+fn missing_keys(call: &Call) -> Vec<String> {
+    let mut keys = gained_keys(call);
+    keys.retain(|key| call.conf.raw()[key] != false);
+    keys
 }
 
 /// The remedy gives the full path to `heddle-cni`, because plugin directories are not in `PATH`.

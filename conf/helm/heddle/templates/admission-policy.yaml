@@ -10,7 +10,7 @@ entry in this list. If the list's key is present, so are our defaults, and admis
 */}}
 {{- $isDisabled := has "admissionPolicy" (.Values.disabledProtections | default list) }}
 {{- if and (hasKey .Values "disabledProtections") (eq (toString .Values.admissionPolicy) "false") (not $isDisabled) }}
-{{- fail "admissionPolicy=false has been replaced: set 'disabledProtections={admissionPolicy}' to leave the policy out, or admissionPolicy=null to install it" }}
+{{- fail "admissionPolicy=false has been replaced: set 'disabledProtections={admissionPolicy}' to leave the policy out, or admissionPolicy=true to install it" }}
 {{- end }}
 {{- if not (or $isDisabled $lacksFeature) }}
 {{- include "heddle.objects" (list . (.Files.Get "manifests/base/admission-policy.yaml")) }}

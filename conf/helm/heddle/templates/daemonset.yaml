@@ -65,7 +65,8 @@
 {{- $_ := set $daemon "ports" $container.ports }}
 {{- end }}
 
-{{- if not (or .Values.fastPath (.Values.loadBalancer | default dict).enabled) }}
+{{- /* With policies, the guard missing_rules needs eBPF. */}}
+{{- if not (or .Values.fastPath .Values.networkPolicy (.Values.loadBalancer | default dict).enabled) }}
 {{- $_ := set $daemon.securityContext.capabilities "add" (without $daemon.securityContext.capabilities.add "BPF") }}
 {{- end }}
 {{- if .Values.openshift }}

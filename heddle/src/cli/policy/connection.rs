@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::ops::RangeInclusive;
 
 use cli_common::output::{Failure, Result, exit_code, print, print_error};
 use diagnosis::directory::Directory;
@@ -31,6 +32,7 @@ const IPVS_INTERFACE: &str = "kube-ipvs0";
 /// NodeLocal DNSCache exempts this port from NAT on its addresses, which may include the DNS
 /// Service's cluster IP.
 const DNS_PORT: u16 = 53;
+const USUAL_NODE_PORTS: RangeInclusive<u16> = 30000..=32767;
 /// Documentation addresses (RFC 5737, RFC 3849) that stand for any host outside the cluster.
 const ANY_HOST_IPV4: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 0);
 const ANY_HOST_IPV6: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 0);
@@ -161,7 +163,7 @@ impl Tracer<'_> {
                 ExplainedVerdict::allowed("allowed: the packets never leave their sender")
             } else if self.is_node_port_of_other_node(source, destination, port) {
                 self.verdict(source, destination, port).with_unknown_ingress(
-                    "this is a NodePort of another node, which chooses the endpoint and can change the source address",
+                    "this port is a NodePort, so a node at that address chooses the endpoint and can change the source address",
                 )
             } else {
                 self.verdict(source, destination, port)
@@ -186,7 +188,10 @@ impl Tracer<'_> {
         destination: IpAddr,
         port: Option<(Protocol, u16)>,
     ) -> bool {
-        if !self.other_nodes.contains(&destination) {
+        // We know only one address of each node, so the usual range counts at any address.
+        let is_usual = port.is_some_and(|(_, number)| USUAL_NODE_PORTS.contains(&number));
+        let is_elsewhere = !self.is_pod(destination) && !self.local.all.contains(&destination);
+        if !(self.other_nodes.contains(&destination) || is_usual && is_elsewhere) {
             return false;
         }
         let own = self.local.all.iter();

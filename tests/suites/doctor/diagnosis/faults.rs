@@ -399,7 +399,7 @@ pub const FAULTS: [Fault; 37] = [
         StoppedNode,
         Trace("node 10.32.3.1"),
         ["ip route delete 10.32.3.0/24", ""],
-        ["is missing, and the packet leaves the cluster", ""],
+        ["which is in the cluster CIDR, is missing", ""],
     ),
     fault(
         "a deleted neighbour",

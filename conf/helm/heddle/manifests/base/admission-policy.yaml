@@ -8,14 +8,19 @@ metadata:
 spec:
   failurePolicy: Fail
   matchConstraints:
+    matchPolicy: Equivalent
+    namespaceSelector: {}
+    objectSelector: {}
     resourceRules:
       - apiGroups: [""]
         apiVersions: [v1]
         operations: [UPDATE]
         resources: [nodes, nodes/status]
+        scope: "*"
   matchConditions:
+    # kustomize can move the account to another namespace, and give its name a prefix.
     - name: is-heddle
-      expression: request.userInfo.username == "system:serviceaccount:heddle:heddle"
+      expression: request.userInfo.username.matches("^system:serviceaccount:.*heddle$")
   variables:
     - name: nodeName
       expression: request.userInfo.extra[?"authentication.kubernetes.io/node-name"][0].orValue("")
@@ -48,11 +53,15 @@ metadata:
 spec:
   failurePolicy: Fail
   matchConstraints:
+    matchPolicy: Equivalent
+    namespaceSelector: {}
+    objectSelector: {}
     resourceRules:
       - apiGroups: [""]
         apiVersions: [v1]
         operations: [CREATE, UPDATE]
         resources: [nodes, nodes/status]
+        scope: "*"
   matchConditions:
     - name: is-kubelet
       expression: '"system:nodes" in request.userInfo.groups'

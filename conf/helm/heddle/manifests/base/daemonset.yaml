@@ -64,6 +64,7 @@ spec:
             - name: HEDDLE_NODE_NAME
               valueFrom:
                 fieldRef:
+                  apiVersion: v1
                   fieldPath: spec.nodeName
             # /proc/sys is read-only in a container.
             - name: HEDDLE_SYSCTL_DIR
@@ -137,4 +138,4 @@ spec:
               - downwardAPI:
                   items:
                     - path: namespace
-                      fieldRef: {fieldPath: metadata.namespace}
+                      fieldRef: {apiVersion: v1, fieldPath: metadata.namespace}

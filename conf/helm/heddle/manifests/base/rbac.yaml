@@ -53,6 +53,15 @@ rules:
     resources: [endpointslices]
     resourceNames: [kubernetes]
     verbs: [get]
+  # The cluster CIDRs, unless config.yaml has them. A Role would not stay in kube-system if kustomize sets a namespace.
+  - apiGroups: [""]
+    resources: [configmaps]
+    resourceNames: [kubeadm-config, kube-proxy]
+    verbs: [get]
+  # Only while `heddle doctor` runs, to test admission-policy.yaml.
+  - apiGroups: [admissionregistration.k8s.io]
+    resources: [validatingadmissionpolicies]
+    verbs: [list]
   # patch: set the annotations heddle.dev/* and the condition NetworkUnavailable of this node. This does not include taints and
   # the rest of the specification. RBAC cannot restrict it to one Node and to these fields: admission-policy.yaml does.
   - apiGroups: [""]
@@ -66,32 +75,6 @@ metadata:
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
-  name: heddle
-subjects:
-  - kind: ServiceAccount
-    name: heddle
-    namespace: heddle
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: Role
-metadata:
-  name: heddle
-  namespace: kube-system
-rules:
-  # get: read the cluster CIDRs, unless config.yaml has them.
-  - apiGroups: [""]
-    resources: [configmaps]
-    resourceNames: [kubeadm-config, kube-proxy]
-    verbs: [get]
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: RoleBinding
-metadata:
-  name: heddle
-  namespace: kube-system
-roleRef:
-  apiGroup: rbac.authorization.k8s.io
-  kind: Role
   name: heddle
 subjects:
   - kind: ServiceAccount

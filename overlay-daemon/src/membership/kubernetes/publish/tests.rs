@@ -93,7 +93,8 @@ async fn expect_patch(server: &mut Server, reason: &str) -> Exchange {
 }
 
 async fn answer_with_daemon_sets(server: &mut Server, pods: &[Value]) {
-    let daemon_set = |pod| json!({"metadata": {"name": "heddle", "namespace": "heddle"}, "spec": {"template": {"spec": pod}}});
+    let metadata = json!({"labels": {"app.kubernetes.io/name": "heddle"}});
+    let daemon_set = |pod| json!({"metadata": {"name": "my-heddle", "namespace": "net"}, "spec": {"template": {"metadata": metadata, "spec": pod}}});
     let items: Vec<_> = pods.iter().map(daemon_set).collect();
     server
         .request()

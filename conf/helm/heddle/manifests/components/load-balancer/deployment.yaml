@@ -51,6 +51,7 @@ spec:
             - name: HEDDLE_NODE_NAME
               valueFrom:
                 fieldRef:
+                  apiVersion: v1
                   fieldPath: spec.nodeName
           # Makes the scheduler put the replicas on different nodes.
           ports:
