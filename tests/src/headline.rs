@@ -10,8 +10,11 @@ const START: &str = "<!-- written by make bench -->\n";
 const END: &str = "<!-- end of figures -->\n";
 
 /// The lines of the table: the id in the results, and the description in README.
-const LINES: [(&str, &str); 8] = [
-    ("pod.add.v4/reference-1.10.0", "attach a container"),
+const LINES: [(&str, &str); 9] = [
+    (
+        "pod.add.v4/reference-1.10.0",
+        "attach a container: plugins only",
+    ),
     (
         "docker.far.isolated.trip",
         "two Docker hosts: busy round trip",
@@ -35,6 +38,10 @@ const LINES: [(&str, &str); 8] = [
     (
         "packet.direct.v4.chart.rare",
         "two Kubernetes nodes: rare connection",
+    ),
+    (
+        "packet.direct.v4.chart.nginx",
+        "two Kubernetes nodes: nginx without keep-alive",
     ),
     ("served.memory.10", "memory of the daemon with 10 peers"),
 ];

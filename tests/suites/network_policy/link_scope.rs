@@ -29,6 +29,6 @@ pub fn link_local_and_broadcast_packets_bypass_no_policy() -> Result {
     let closed = policy("closed", &spec);
     testbed.objects.set("networkpolicies", closed);
     expect_all(false)?;
-    testbed.objects.delete("networkpolicies", "closed");
+    testbed.objects.delete("networkpolicies", "default/closed");
     expect_all(true)
 }

@@ -74,7 +74,7 @@ spec:
             readOnlyRootFilesystem: true
             capabilities:
               drop: [ALL]
-              # NET_ADMIN for links, routes, neighbours, nftables and network sysctls, BPF for the fast path, NET_BIND_SERVICE for
+              # NET_ADMIN for links, routes, neighbours, nftables and network sysctls, BPF for the fast path and a guard, NET_BIND_SERVICE for
               # ports below 1024, such as that of BGP, and DAC_OVERRIDE for mounted directories that belong to another user.
               add: [NET_ADMIN, BPF, NET_BIND_SERVICE, DAC_OVERRIDE]
           startupProbe:
