@@ -132,7 +132,7 @@ pub fn admission_policy_follows_namespace_and_prefix() -> Result {
         )?;
         let user = "--as system:serviceaccount:net:my-heddle";
         let patch = format!(
-            r#"kubectl {user} patch node n1 --subresource status --dry-run=server -p '{{"metadata": {{"annotations": {{"a": "b"}}}}}}'"#
+            r#"kubectl {user} --as-group system:masters patch node n1 --subresource status --dry-run=server -p '{{"metadata": {{"annotations": {{"a": "b"}}}}}}'"#
         );
         wait::until(SCRIPT_TIMEOUT, "refusal", || {
             let refusal = shell.command(&patch).output()?.stderr;
