@@ -92,6 +92,7 @@ pub fn dump_and_transaction_have_the_same_fingerprint() {
         Expr::set_mark_bits(1).then(Expr::masquerade()),
         Expr::ct_status_unconfirmed().then(Expr::log(7, "prefix")),
         Expr::track_dns_query_separately(),
+        Expr::frame_with_later_fragment(IpFamily::Ipv6).then(Expr::accept()),
         Expr::reject_tcp(),
         Expr::reject_prohibited(),
     ] {

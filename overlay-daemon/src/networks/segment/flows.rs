@@ -71,7 +71,7 @@ impl Flows<'_> {
         reply(family).in_set(&set).then(renew).then(Expr::accept())
     }
 
-    /// Matches a reply without a record. A non-first fragment has no ports, and does not match.
+    /// Matches a reply without a record.
     pub fn lack_reply(self, family: IpFamily) -> Expr {
         reply(family).not_in_set(&self.set(family))
     }

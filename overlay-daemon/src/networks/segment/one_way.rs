@@ -25,9 +25,8 @@ pub fn add(transaction: &mut Transaction, refuse: fn(Expr) -> Expr) {
     for protocol in [Protocol::Udp, Protocol::Sctp] {
         let packets = || Expr::transport(protocol.number());
         requests.extend(Flows::General.record(&packets()));
+        replies.extend(accept_later_fragments(protocol));
         for family in IpFamily::ALL {
-            // A non-first fragment matches neither rule and is accepted. That is harmless, because
-            // it is useless without the first fragment.
             replies.push(packets().then(Flows::General.accept_reply(family)));
             replies.push(refuse(packets().then(Flows::General.lack_reply(family))));
         }
@@ -37,4 +36,14 @@ pub fn add(transaction: &mut Transaction, refuse: fn(Expr) -> Expr) {
         rules.push(Expr::accept());
         transaction.add_chain_with_rules(chain, None, rules);
     }
+}
+
+/// The rules for non-first fragments, which have no ports. Accepting them is harmless, because they
+/// are useless without the first fragment.
+pub fn accept_later_fragments(protocol: Protocol) -> [Expr; 2] {
+    IpFamily::ALL.map(|family| {
+        Expr::transport(protocol.number())
+            .then(Expr::frame_with_later_fragment(family))
+            .then(Expr::accept())
+    })
 }

@@ -3,10 +3,10 @@
 //! evaluation returns to the calling chain.
 
 use base::{PortList, Protocol};
-use netlink::nft::{Expr, IpFamily, Op, Transaction, Type};
+use netlink::nft::{Expr, IpFamily, Transaction, Type};
 
 use super::flows::Flows;
-use super::one_way::REPLIES;
+use super::one_way::{REPLIES, accept_later_fragments};
 use crate::networks::port_sets::{Lists, Ports};
 
 /// The chain for frames that carry no port numbers but may belong to an allowed flow. It accepts
@@ -41,13 +41,7 @@ fn has_flows(list: &PortList) -> bool {
 pub fn add_portless_chain(transaction: &mut Transaction) {
     let unreachable = IpFamily::ALL.map(Expr::frame_with_unreachable);
     let mut rules = Vec::from(unreachable.map(|frames| frames.then(Expr::accept())));
-    // The first rule returns for every UDP packet that has a source port, so only non-first
-    // fragments reach the second. Accepting them is harmless, because they are useless without the
-    // first fragment.
-    let udp = || Expr::transport(Protocol::Udp.number());
-    let has_port = Expr::source_ports(&(0..=u16::MAX), Op::Equal);
-    rules.push(udp().then(has_port).then(Expr::return_from_chain()));
-    rules.push(udp().then(Expr::accept()));
+    rules.extend(accept_later_fragments(Protocol::Udp));
     transaction.add_chain_with_rules(PORTLESS, None, rules);
 }
 

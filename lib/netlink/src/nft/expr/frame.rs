@@ -248,6 +248,19 @@ impl Expr {
         Self::frame_of_family(family).then(Self::icmp(protocol, message_type))
     }
 
+    /// `ip frag-off & 0x1fff != 0`, or `frag frag-off != 0`: matches a fragment that is not the
+    /// first. A port match cannot tell: on Linux 6.12 and older, it reads other bytes of such a
+    /// fragment (`nft_payload_fast_eval`, net/netfilter/nf_tables_core.c).
+    pub fn frame_with_later_fragment(family: IpFamily) -> Self {
+        const FRAGMENT_HEADER: u8 = 44;
+        let (offset, bits) = match family {
+            IpFamily::Ipv4 => (load_payload(NFT_PAYLOAD_NETWORK_HEADER, 6, 2), [0x1f, 0xff]),
+            IpFamily::Ipv6 => (load_extension_header(FRAGMENT_HEADER, 2, 2), [0xff, 0xf8]),
+        };
+        let is_later = compare_with(vec![0, 0], Op::NotEqual);
+        Self::frame_of_family(family).then(Self(vec![offset, mask(bits.into()), is_later]))
+    }
+
     /// `meta l4proto != ipv6-icmp`.
     pub fn not_icmpv6() -> Self {
         Self(vec![
@@ -280,4 +293,25 @@ impl Expr {
     pub fn udp_source_port(port: u16) -> Self {
         Self::udp().then(Self::source_port(port, Op::Equal))
     }
+}
+
+/// Loads bytes of an IPv6 extension header. The rule ends if the packet has no such header.
+fn load_extension_header(kind: u8, offset: u32, length: u32) -> Step {
+    // `enum nft_exthdr_attributes`, include/uapi/linux/netfilter/nf_tables.h.
+    const DREG: u16 = 1;
+    const TYPE: u16 = 2;
+    const OFFSET: u16 = 3;
+    const LEN: u16 = 4;
+    const FLAGS: u16 = 5;
+    const OP: u16 = 6;
+    let fields = [
+        attribute(DREG, &NFT_REG_1.to_be_bytes()),
+        attribute(TYPE, &[kind]),
+        attribute(OFFSET, &offset.to_be_bytes()),
+        attribute(LEN, &length.to_be_bytes()),
+        // The defaults, which a dump includes.
+        attribute(FLAGS, &0_u32.to_be_bytes()),
+        attribute(OP, &0_u32.to_be_bytes()),
+    ];
+    Step::new("exthdr", fields.concat())
 }
