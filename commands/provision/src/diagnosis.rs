@@ -3,6 +3,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use itertools::Itertools;
 use node_api::Severity;
 
 use crate::findings::{Finding, Findings};
@@ -24,6 +25,7 @@ pub fn print(fleet: &mut Fleet, patience: Duration) -> bool {
         .surveys
         .iter()
         .position(|it| it.facts.daemon.is_some());
+    let absent = absent_nodes(&fleet.surveys);
     loop {
         let examined = fleet.on_each("examine it", |index, host, survey| {
             Ok(examine(host, survey, witness == Some(index)))
@@ -33,7 +35,7 @@ pub fn print(fleet: &mut Fleet, patience: Duration) -> bool {
         for (survey, (found, table)) in fleet.surveys.iter().zip(examined.unwrap_or_default()) {
             tables.extend(table.map(|table| (&survey.name, table)));
             for finding in found {
-                findings.add(&survey.name, finding);
+                findings.add(&survey.name, finding.excusing(&absent));
             }
         }
         let is_healthy = findings.count(Severity::Error) == 0;
@@ -50,6 +52,17 @@ pub fn print(fleet: &mut Fleet, patience: Duration) -> bool {
         report(&"doctor", &findings.summary());
         return is_healthy;
     }
+}
+
+/// The nodes that the run does not list, and that no listed host reaches. They may be off on purpose.
+fn absent_nodes(surveys: &[SurveyedHost]) -> Vec<String> {
+    let daemons = || surveys.iter().filter_map(|it| it.facts.daemon.as_ref());
+    let is_absent = |node: &&String| {
+        surveys.iter().all(|it| it.facts.node != **node)
+            && daemons().all(|daemon| !daemon.reached_peers.contains(node))
+    };
+    let peers = daemons().flat_map(|daemon| &daemon.peers);
+    peers.unique().filter(is_absent).cloned().collect()
 }
 
 /// Returns a host's findings. With `is_witness`, which is set for only one host, also returns the

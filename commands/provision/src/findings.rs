@@ -36,6 +36,16 @@ impl Finding {
             remedy: None,
         }
     }
+
+    /// Turns a problem with the path to one of these nodes into a note. A finding's text begins
+    /// with its subject.
+    pub fn excusing(mut self, nodes: &[String]) -> Self {
+        let subject = self.text.split_once(": ").map(|(subject, _)| subject);
+        if self.check == "paths" && nodes.iter().any(|node| Some(node.as_str()) == subject) {
+            self.severity = self.severity.min(Severity::Warning);
+        }
+        self
+    }
 }
 
 impl Findings {
@@ -98,5 +108,17 @@ mod tests {
         let expected = ["b: BAD kernel: broken", "a, b: note kernel: odd"];
         assert_eq!(lines.collect_vec(), expected);
         assert_eq!(findings.summary(), "found 1 problem and 1 note");
+    }
+
+    #[test]
+    fn only_the_path_to_an_absent_node_is_excused() {
+        for (check, text, expected) in [
+            ("paths", "n2: down", Severity::Warning),
+            ("paths", "n3: down", Severity::Error),
+            ("encryption", "n2: no key", Severity::Error),
+        ] {
+            let finding = Finding::new(Severity::Error, check, text.to_owned());
+            assert_eq!(finding.excusing(&["n2".into()]).severity, expected);
+        }
     }
 }
