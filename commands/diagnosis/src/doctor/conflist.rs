@@ -20,6 +20,7 @@ use std::path::Path;
 
 use cni::files;
 use itertools::Itertools;
+use node_api::Severity;
 use node_host::conflists::{self, plugins, read};
 use node_host::pod_network::PodNetwork;
 use serde_json::Value;
@@ -51,11 +52,15 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
         }
         _ => problem_in(&config.cni_conf_dir, &own),
     };
-    match problem {
-        Some(problem) => Some(vec![problem]),
-        // Recreating a pod helps only once the runtime uses Heddle.
-        None => Some(foreign_pods::problems(context)),
+    // Recreating a pod helps only once the runtime uses Heddle.
+    let uses_heddle = problem
+        .as_ref()
+        .is_none_or(|problem| problem.severity == Severity::Warning);
+    let mut problems = Vec::from_iter(problem);
+    if uses_heddle {
+        problems.extend(foreign_pods::problems(context));
     }
+    Some(problems)
 }
 
 /// Whether the overlay that Heddle replaces still has a device on this node.
@@ -187,13 +192,14 @@ fn is_copy(configuration: &Value, current: &Value) -> bool {
     configuration["name"] == current["name"] && !daemons_plugins(configuration).is_empty()
 }
 
-/// Returns an error listing the keys in which `copy`, read from `file`, differs from our `current`
+/// Lists the keys in which `copy`, read from `file`, differs from our `current`
 /// conflist. Other CNI projects append their plugins and may change `cniVersion`, so only the
 /// daemon's entries are compared. `heddle-bridge` takes most of its keys from the daemon.
 fn outdated_copy(file: &Path, copy: &Value, current: &Value, remedy: &str) -> Option<NodeProblem> {
     let copied = daemons_plugins(copy);
     let current = daemons_plugins(current);
     let mut keys = BTreeSet::new();
+    let mut followed = BTreeSet::new();
     if copied.len() != current.len() {
         keys.insert("plugins");
     }
@@ -203,17 +209,29 @@ fn outdated_copy(file: &Path, copy: &Value, current: &Value, remedy: &str) -> Op
             .filter_map(Value::as_object)
             .flat_map(|plugin| plugin.keys())
             .map(String::as_str);
-        let is_followed =
-            |key: &str| current["type"] == "heddle-bridge" && !COPIED_KEYS.contains(&key);
-        keys.extend(keys_of_either.filter(|key| copied[key] != current[key] && !is_followed(key)));
+        for key in keys_of_either.filter(|key| copied[key] != current[key]) {
+            if current["type"] == "heddle-bridge" && !COPIED_KEYS.contains(&key) {
+                followed.insert(key);
+            } else {
+                keys.insert(key);
+            }
+        }
     }
-    if keys.is_empty() {
-        return None;
+    let listed = |keys: &BTreeSet<&str>| keys.iter().map(|key| format!("{key:?}")).join(", ");
+    if !keys.is_empty() {
+        let keys = listed(&keys);
+        let cause = format!(
+            "its copy of Heddle's conflist is outdated, so new pods get old values of {keys}"
+        );
+        return Some(NodeProblem::error(file.display(), cause, remedy));
     }
-    let keys = keys.iter().map(|key| format!("{key:?}")).join(", ");
-    let cause =
-        format!("its copy of Heddle's conflist is outdated, so new pods get old values of {keys}");
-    Some(NodeProblem::error(file.display(), cause, remedy))
+    (!followed.is_empty()).then(|| {
+        let keys = listed(&followed);
+        let cause = format!(
+            "its copy of Heddle's conflist has other values of {keys}, but new pods get the daemon's"
+        );
+        NodeProblem::warning(file.display(), cause, format!("none is needed; to update it, {remedy}"))
+    })
 }
 
 /// The conflist entries that the daemon wrote: our own plugins and the ones from the

@@ -83,6 +83,10 @@ fn outdated_copy_is_named_with_its_owner() {
         );
         assert!(problem.remedy.unwrap().contains(owner));
     }
+    let mut other_mtu = conflist(1450);
+    other_mtu["plugins"][0]["mtu"] = json!(1400);
+    let harmless = problem(&[(THIN, thin(&other_mtu))]).unwrap();
+    assert_eq!(harmless.severity, Severity::Warning);
     let shorter = json!({"name": "heddle", "plugins": [{"type": "heddle-bridge", "mtu": 1450}]});
     assert!(problem(&[(THIN, thin(&shorter))]).is_some());
 }
