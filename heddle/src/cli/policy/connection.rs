@@ -7,9 +7,10 @@
 //! `description.rules.known` holds the addresses of this node's pods. A *lookup* holds the domain
 //! names that a pod resolved to one address; `domainNames` rules match against these.
 
+mod node_ports;
+
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::ops::RangeInclusive;
 
 use cli_common::output::{Failure, Result, exit_code, print, print_error};
 use diagnosis::directory::Directory;
@@ -32,7 +33,6 @@ const IPVS_INTERFACE: &str = "kube-ipvs0";
 /// NodeLocal DNSCache exempts this port from NAT on its addresses, which may include the DNS
 /// Service's cluster IP.
 const DNS_PORT: u16 = 53;
-const USUAL_NODE_PORTS: RangeInclusive<u16> = 30000..=32767;
 /// Documentation addresses (RFC 5737, RFC 3849) that stand for any host outside the cluster.
 const ANY_HOST_IPV4: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 0);
 const ANY_HOST_IPV6: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 0);
@@ -136,17 +136,6 @@ impl ExplainedVerdict {
             explanation: explanation.to_owned(),
         }
     }
-
-    /// Withdraws a verdict that allows the connection, because a part of it cannot be known.
-    fn with_unknown_ingress(self, reason: &str) -> Self {
-        if !self.is_allowed {
-            return self;
-        }
-        Self {
-            is_allowed: false,
-            explanation: format!("unknown: egress is not refused here, but {reason}"),
-        }
-    }
 }
 
 impl Tracer<'_> {
@@ -179,55 +168,6 @@ impl Tracer<'_> {
             is_allowed &= self.trace_service(source, destination, service_port)?;
         }
         Ok(is_allowed)
-    }
-
-    /// Every node serves the same NodePorts, so this node's rules tell.
-    fn is_node_port_of_other_node(
-        &self,
-        source: IpAddr,
-        destination: IpAddr,
-        port: Option<(Protocol, u16)>,
-    ) -> bool {
-        // We know only one address of each node, so the usual range counts at any address.
-        let is_usual = port.is_some_and(|(_, number)| USUAL_NODE_PORTS.contains(&number));
-        let is_elsewhere = !self.is_pod(destination) && !self.local.all.contains(&destination);
-        if !(self.other_nodes.contains(&destination) || is_usual && is_elsewhere) {
-            return false;
-        }
-        let own = self.local.all.iter();
-        own.filter(|own| own.is_ipv4() == destination.is_ipv4())
-            .flat_map(|own| self.service_ports(source, *own))
-            .any(|served| port == Some((served.protocol, served.port)))
-    }
-
-    /// The verdict for one endpoint of a NodePort on this node. Policies here see the client before
-    /// this node masquerades it, but those of other nodes afterwards.
-    fn node_port_verdict(
-        &self,
-        source: IpAddr,
-        endpoint: IpAddr,
-        port: (Protocol, u16),
-    ) -> ExplainedVerdict {
-        let verdict = self.verdict(source, endpoint, Some(port));
-        if self.is_remote_pod(endpoint) {
-            return verdict.with_unknown_ingress(
-                "the endpoint's node can see an address of this node instead of the client's: trace from that address there",
-            );
-        }
-        let rules = &self.description.rules;
-        let (protocol, number) = port;
-        let decision = rules.decide_named(source, endpoint, &[], Some(protocol), Some(number));
-        let is_unrestricted = matches!(decision, Decision::Allowed { ingress: None, .. });
-        if self.is_remote_pod(source) && !is_unrestricted {
-            return ExplainedVerdict {
-                is_allowed: false,
-                explanation: format!(
-                    "unknown: the client's node can masquerade it, so also trace from that node's address; with its own address: {}",
-                    verdict.explanation
-                ),
-            };
-        }
-        verdict
     }
 
     /// The Service ports at `destination` that match `port`. Empty if the connection doesn't go to
@@ -436,11 +376,6 @@ impl Tracer<'_> {
             None if self.is_pod(address) => "its own node decides about ingress",
             None => "outside the pod network",
         }
-    }
-
-    fn is_remote_pod(&self, address: IpAddr) -> bool {
-        let mut local_pods = self.description.pods.values().flatten();
-        self.is_pod(address) && !self.local.all.contains(&address) && !local_pods.contains(&address)
     }
 
     /// Whether an address belongs to a pod of any node.
