@@ -21,7 +21,7 @@ main() {
     trap 'rm -rf "$machines"' EXIT
     for package in $(packages); do
         unpacked=$kernels/${package#linux-image-}
-        (flock 9; [ "$unpacked/initramfs" -nt tests/kernels/init ] || prepare "$package" "$unpacked") 9<"$kernels"
+        (flock 9; [ -n "$(find "$unpacked/initramfs" -newer tests/kernels/init 2>/dev/null)" ] || prepare "$package" "$unpacked") 9<"$kernels"
         directory=$machines/$(cat "$unpacked/version")
         mkdir "$directory"
         ln -s "$unpacked/files" "$unpacked/initramfs" "$unpacked/version" "$directory"

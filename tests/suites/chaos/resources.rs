@@ -94,7 +94,8 @@ fn full_run_directory(member: &Member) -> Result {
     free(member, "/run/heddle")?;
     wait::until(TIMEOUT, "/run/heddle/cni-status", || {
         let text = sh(member.node.space(), "cat /run/heddle/cni-status")?;
-        ensure!(text.trim() == "{}", "{text}");
+        let status: serde_json::Value = text.parse()?;
+        ensure!(status["code"].is_null(), "{text}");
         Ok(())
     })
 }

@@ -88,6 +88,8 @@ fn upgraded(release: &Release) -> Result<(Testbed, Placed, Placed)> {
     // A stopped daemon does not repair the file, and admits pods.
     member.stop(false)?;
     member.node.run(|| fs::write(CONFLIST, recorded))?;
+    // The status of a released daemon has no configuration for the plugin.
+    sh(member.node.space(), "echo {} >/run/heddle/cni-status")?;
     let old = member.add_pod("old")?;
     member.start()?;
     member.wait_ready(1)?;

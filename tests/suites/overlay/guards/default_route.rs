@@ -95,6 +95,8 @@ pub fn host_sends_nothing_upstream_for_an_absent_member_also_after_a_restart() -
     server.heddle("config set grace_seconds 1").ok()?;
     absent.join(&server)?;
     absent.wait_ready(1)?;
+    // The subnet is also unreachable for a moment before it gets its route.
+    server.wait_ready(1)?;
     let logs = absent.add_pod("logs")?.addresses[0];
     absent.stop(true)?;
     internet.fabric.plugged(&absent.node, false)?;
@@ -113,6 +115,8 @@ pub fn host_sends_nothing_upstream_for_an_absent_member_also_after_a_restart() -
     server.start()?;
     expect_rejection(&server)?;
 
+    // The route can precede the daemon's socket.
+    server.wait_for("readiness", |status| status["ready"] == true)?;
     server.heddle("forget --force absent").ok()?;
     wait::until(wait::TIMEOUT * 2, "the default route", || {
         sh(
