@@ -15,7 +15,7 @@ const HEADER: [&str; 5] = [
 ];
 
 /// The ids of rows, each with the highest ratio that meets the goal.
-const LIMITS: [(&str, f64); 27] = [
+const LIMITS: [(&str, f64); 28] = [
     ("packet.vxlan.v4.chart.trip", 0.58),
     ("packet.direct.v4.chart.trip", 0.72),
     ("packet.near.v4.chart.trip", 0.85),
@@ -41,6 +41,7 @@ const LIMITS: [(&str, f64); 27] = [
     ("docker.far.name.trip", 1.03),
     ("docker.far.name.megabyte", 1.03),
     ("docker_crowd.start", 1.5),
+    ("docker_run.port.cpu", 1.25),
     ("parallel.burst.cpu", 2.0),
     ("provision.unchanged", 1.5),
 ];

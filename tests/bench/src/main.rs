@@ -11,6 +11,7 @@
 //!
 //! - `comparison`, `side`, `times`, `row`: measure several sides in turn, and compute the figures
 //! - `floor`, `flanneld`, `api_server`: the kernel's minimum, another daemon, and Kubernetes
+//! - `cnitool`: runs a conflist
 //! - `emulator`: runs a section in virtual machines
 //! - `origin`, `results`: the stored figures, and the runs that they are from
 //! - `output`, `goals`, `pages`, `plot`: the tables, the pages and the plots
@@ -20,8 +21,10 @@
 
 mod api;
 mod api_server;
+mod attach;
 mod chain;
 mod changes;
+mod cnitool;
 mod comparison;
 mod crowd;
 mod docker_crowd;
@@ -83,7 +86,7 @@ enum Section {
 }
 
 /// The sections, in the order of the results.
-const SECTIONS: [(&str, Section); 40] = [
+const SECTIONS: [(&str, Section); 42] = [
     ("start", WithPlugins(start::run)),
     ("pod", WithPlugins(pod::run)),
     ("leases", WithPlugins(leases::run)),
@@ -91,6 +94,7 @@ const SECTIONS: [(&str, Section); 40] = [
     ("lock", WithPlugins(lock::run)),
     ("parallel", WithPlugins(parallel::run)),
     ("chain", WithPlugins(chain::run)),
+    ("attach", WithPlugins(attach::run)),
     ("peers", Native(peers::run)),
     ("changes", Native(changes::run)),
     ("foreign", Native(foreign::run)),
@@ -132,6 +136,7 @@ const SECTIONS: [(&str, Section); 40] = [
     ("names", Native(names::run)),
     ("domains", Native(policy::domains::run)),
     ("networks", Native(packet::networks::run)),
+    ("docker_run", Native(packet::docker::starts::run)),
     ("docker_crowd", Native(docker_crowd::run)),
     ("provision", Native(provision::run)),
     ("repair", Native(repair::run)),

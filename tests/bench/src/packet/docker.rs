@@ -2,6 +2,7 @@
 //! and beside a Swarm overlay on two.
 pub mod by_name;
 mod hosts;
+pub mod starts;
 
 use lab::docker::{NEEDS, Release};
 use lab::{Need, Result};

@@ -1,21 +1,17 @@
 //! The CPU time of an ADD on a node that starts all its containers at once, as after a reboot.
-use std::process::{Command, Stdio};
 use std::slice;
 use std::sync::Barrier;
 use std::thread::sleep;
 use std::time::Duration;
 
-use anyhow::ensure;
 use lab::overlay::{Member, gossip_config};
 use lab::{Fabric, Pod, Result};
-use nix::sys::resource::{UsageWho, getrusage};
-use nix::sys::time::TimeValLike;
 use serde_json::json;
 
 use super::run_concurrently;
 use crate::row::Row;
 use crate::times::{MEDIAN, Times};
-use crate::{packet, progress};
+use crate::{cnitool, packet, progress};
 
 const FEW: usize = 25;
 const MANY: usize = 250;
@@ -69,33 +65,19 @@ fn cpu_time_per_add(count: usize) -> Result<Duration> {
 
 /// Attaches a container with a name and a host port. Must run on the node.
 fn add(number: usize, pod: &Pod) -> Result {
-    let mut arguments = format!("IgnoreUnknown=1;K8S_POD_NAME={}", pod.name());
-    if number % 2 == 1 {
-        arguments.push_str(&format!(";HEDDLE_NETWORKS=n{}", number / 2 % NETWORKS));
-    }
+    let network = format!("n{}", number / 2 % NETWORKS);
     let mapping = json!({"hostPort": FIRST_PORT + number, "containerPort": 80, "protocol": "tcp"});
-    #[allow(
-        clippy::disallowed_methods,
-        reason = "`lab::Command` enters the node in the child, which would be measured"
-    )]
-    let mut command = Command::new("/opt/cni/bin/heddle-cni");
-    let output = command
-        .args(["cnitool", "add", "heddle"])
-        .arg(pod.netns())
-        .env("CNI_PATH", "/opt/cni/bin")
-        .env("CNI_ARGS", arguments)
-        .env("CAP_ARGS", json!({"portMappings": [mapping]}).to_string())
-        .stdout(Stdio::null())
-        .output()?;
-    let errors = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "ADD of {}: {errors}", pod.name());
-    Ok(())
+    let call = cnitool::Call {
+        verb: "add",
+        pod,
+        plugins: cnitool::HEDDLE_PLUGINS.as_ref(),
+        networks: (number % 2 == 1).then_some(&network),
+        capabilities: json!({"portMappings": [mapping]}),
+    };
+    call.run()
 }
 
-/// The CPU time of the daemon, and of the children of this process that have exited.
+/// The CPU time of the daemon, `cnitool` and the plugins.
 fn cpu_time(member: &Member) -> Result<Duration> {
-    let usage = getrusage(UsageWho::RUSAGE_CHILDREN)?;
-    let micros = (usage.user_time() + usage.system_time()).num_microseconds();
-    let children = Duration::from_micros(micros.try_into()?);
-    Ok(children + packet::cpu_time(slice::from_ref(member))?)
+    Ok(cnitool::cpu_time()? + packet::cpu_time(slice::from_ref(member))?)
 }

@@ -117,6 +117,10 @@ impl Hosts {
         })
     }
 
+    pub fn first_engine(&self) -> &Docker {
+        &self.engines[0]
+    }
+
     /// The path from the client to a server's address, once the server answers there.
     pub fn path(&self, name: &'static str, way: &Way, family: IpFamily) -> Result<TestPath> {
         let (host, server) = if way.destination == Destination::SameNode {
