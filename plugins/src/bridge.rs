@@ -53,11 +53,7 @@ impl Plugin for Bridge {
     }
 
     fn add(&self, call: &Call) -> Result<AddResult> {
-        let conf = BridgeConf::from_call(call)?;
-        let Some(file) = &conf.status_file else {
-            return undo::on_failure(|undo| add(call, &conf, self.0, undo));
-        };
-        let call = node_status::current_call(file, call)?;
+        let call = node_status::current_call(call)?;
         let conf = BridgeConf::from_call(&call)?;
         undo::on_failure(|undo| add(&call, &conf, self.0, undo))
     }
@@ -75,13 +71,10 @@ impl Plugin for Bridge {
     }
 
     fn check(&self, call: &Call) -> Result<()> {
-        let conf = BridgeConf::from_call(call)?;
-        ipam::check(call)?;
-        let Some(file) = &conf.status_file else {
-            return check::check(call, &conf);
-        };
-        let call = node_status::without_ended_protections(file, call);
-        check::check(&call, &BridgeConf::from_call(&call)?)
+        let call = node_status::checked_call(call)?;
+        let conf = BridgeConf::from_call(&call)?;
+        ipam::check(&call)?;
+        check::check(&call, &conf)
     }
 
     fn gc(&self, call: &Call) -> Result<()> {

@@ -202,6 +202,17 @@ fn outdated_conflist_adds_pods_to_the_current_subnet() -> Result {
     let result = add.env("NETCONFPATH", "/run/former").ok()?;
     ensure!(result.contains("10.32.9.2/24"), "{result}");
 
+    let edit = r#"sed -i 's/"mtu": [0-9]*/"mtu": 1300, "keptKeys": ["mtu"]/' /run/former/*"#;
+    sh(member.node.space(), edit)?;
+    let edited = member.node.pod("edited")?;
+    let mut add = edited.cnitool("add", "heddle");
+    add.env("NETCONFPATH", "/run/former").ok()?;
+    let link = sh(edited.space(), "ip -4 address show eth0")?;
+    ensure!(
+        link.contains("mtu 1300") && link.contains("10.32.9.3/24"),
+        "{link}"
+    );
+
     // The plugin of 0.7.0 leaves the former gateway on the bridge.
     sh(member.node.space(), "ip address add 10.32.1.1/24 dev cbr0")?;
     member.stop(false)?;

@@ -5,8 +5,9 @@
 //! survives daemon restarts, which don't interrupt traffic. It also has this plugin's current
 //! configuration, because a runtime may call it with an outdated copy.
 
+use std::borrow::Cow;
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use cni::{Call, Code, Error, Result, files};
 use serde::Deserialize;
@@ -22,10 +23,30 @@ struct NodeStatus {
     plugin: Map<String, Value>,
 }
 
+/// The keys of a call that say how it follows the daemon.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Following {
+    status_file: Option<PathBuf>,
+    /// The keys that the user has edited in a copy of the conflist.
+    kept_keys: Vec<String>,
+}
+
 impl NodeStatus {
-    /// `None` if the call is for another network, or the daemon is of an older release.
-    fn plugin_for(self, call: &Call) -> Option<Map<String, Value>> {
-        (*self.plugin.get("name")? == call.conf.name).then_some(self.plugin)
+    /// The daemon's entry, but with the call's own values of `kept_keys`. `None` if the call is for
+    /// another network, or the daemon is of an older release.
+    fn plugin_for(mut self, call: &Call, kept_keys: Vec<String>) -> Option<Map<String, Value>> {
+        if *self.plugin.get("name")? != call.conf.name {
+            return None;
+        }
+        // CHECK ignores the keys that ADD did not have, so the list itself stays too.
+        for key in kept_keys.into_iter().chain(["keptKeys".to_owned()]) {
+            match call.conf.raw().get(&key) {
+                Some(value) => self.plugin.insert(key, value.clone()),
+                None => self.plugin.remove(&key),
+            };
+        }
+        Some(self.plugin)
     }
 }
 
@@ -48,7 +69,11 @@ pub fn status(file: &Path) -> Result<()> {
 ///
 /// # Errors
 /// Code 11, so that the runtime tries again, if [`status`] returns code 50.
-pub fn current_call(file: &Path, call: &Call) -> Result<Call> {
+pub fn current_call(call: &Call) -> Result<Cow<'_, Call>> {
+    let following: Following = call.conf.parse()?;
+    let Some(file) = &following.status_file else {
+        return Ok(Cow::Borrowed(call));
+    };
     let later = |message: String| Error::new(Code::TryAgainLater, message);
     let status = read(file).map_err(|error| later(error.msg))?;
     // Code 51 (limited connectivity) is let through, because a pod can still start.
@@ -56,29 +81,40 @@ pub fn current_call(file: &Path, call: &Call) -> Result<Call> {
         return Err(later(status.msg));
     }
     let mut call = call.clone();
-    if let Some(mut plugin) = status.plugin_for(&call) {
+    if let Some(mut plugin) = status.plugin_for(&call, following.kept_keys) {
         // Without the capability that comes with this key, the plugin would miss an egress limit.
         if call.conf.raw()["clsact"] != true {
             plugin.remove("clsact");
         }
         call.conf.replace_plugin_keys(plugin);
     }
-    Ok(call)
+    Ok(Cow::Owned(call))
 }
 
-/// Returns the call without the protections that the daemon has turned off, and that ADD has
-/// therefore left out although an outdated copy asks for them.
-pub fn without_ended_protections(file: &Path, call: &Call) -> Call {
-    let mut call = call.clone();
+/// Returns the call for CHECK. It has the daemon's exemptions, and lacks the protections that the
+/// daemon has turned off, because ADD has followed the daemon rather than an outdated copy.
+///
+/// # Errors
+/// Code 7 if `statusFile` or `keptKeys` is invalid.
+pub fn checked_call(call: &Call) -> Result<Cow<'_, Call>> {
+    const PROTECTIONS: [&str; 3] = ["sourceCheck", "portIsolation", "policySocket"];
+    const EXEMPTIONS: &str = "sourceExemptions";
+    let following: Following = call.conf.parse()?;
     // Without a status, ADD has not changed the configuration either.
-    if let Some(plugin) = read(file).ok().and_then(|status| status.plugin_for(&call)) {
-        let mut ended = ["sourceCheck", "portIsolation", "policySocket"]
-            .map(String::from)
-            .to_vec();
-        ended.retain(|key| plugin.get(key).is_none_or(|value| *value == false));
-        call.conf.remove_keys(&ended);
+    let status = following.status_file.and_then(|file| read(&file).ok());
+    let Some(mut plugin) = status.and_then(|it| it.plugin_for(call, following.kept_keys)) else {
+        return Ok(Cow::Borrowed(call));
+    };
+    let mut keys = call.conf.raw().as_object().cloned().unwrap_or_default();
+    keys.retain(|key, _| {
+        !PROTECTIONS.contains(&key.as_str()) || plugin.get(key).is_some_and(|it| *it != false)
+    });
+    if let Some(exemptions) = keys.get_mut(EXEMPTIONS) {
+        *exemptions = plugin.remove(EXEMPTIONS).unwrap_or_default();
     }
-    call
+    let mut call = call.clone();
+    call.conf.replace_plugin_keys(keys);
+    Ok(Cow::Owned(call))
 }
 
 /// # Errors

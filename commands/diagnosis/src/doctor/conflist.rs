@@ -209,8 +209,14 @@ fn outdated_copy(file: &Path, copy: &Value, current: &Value, remedy: &str) -> Op
             .filter_map(Value::as_object)
             .flat_map(|plugin| plugin.keys())
             .map(String::as_str);
-        for key in keys_of_either.filter(|key| copied[key] != current[key]) {
-            if current["type"] == "heddle-bridge" && !COPIED_KEYS.contains(&key) {
+        let kept = copied["keptKeys"].as_array().map_or(&[][..], Vec::as_slice);
+        let is_edited = |key: &str| key == "keptKeys" || kept.iter().any(|it| it == key);
+        for key in keys_of_either.filter(|key| copied[key] != current[key] && !is_edited(key)) {
+            // `heddle-bridge` works without the capability `bandwidth`.
+            let is_harmless = !COPIED_KEYS.contains(&key)
+                || key == "capabilities"
+                    && needed_capabilities(copied).eq(needed_capabilities(current));
+            if current["type"] == "heddle-bridge" && is_harmless {
                 followed.insert(key);
             } else {
                 keys.insert(key);
@@ -232,6 +238,11 @@ fn outdated_copy(file: &Path, copy: &Value, current: &Value, remedy: &str) -> Op
         );
         NodeProblem::warning(file.display(), cause, format!("none is needed; to update it, {remedy}"))
     })
+}
+
+fn needed_capabilities(plugin: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    let all = plugin["capabilities"].as_object().into_iter().flatten();
+    all.filter(|(name, _)| *name != "bandwidth")
 }
 
 /// The conflist entries that the daemon wrote: our own plugins and the ones from the

@@ -85,8 +85,11 @@ fn outdated_copy_is_named_with_its_owner() {
     }
     let mut other_mtu = conflist(1450);
     other_mtu["plugins"][0]["mtu"] = json!(1400);
+    other_mtu["plugins"][0]["capabilities"] = json!({"bandwidth": true});
     let harmless = problem(&[(THIN, thin(&other_mtu))]).unwrap();
     assert_eq!(harmless.severity, Severity::Warning);
+    other_mtu["plugins"][0]["keptKeys"] = json!(["mtu", "capabilities"]);
+    assert!(problem(&[(THIN, thin(&other_mtu))]).is_none());
     let shorter = json!({"name": "heddle", "plugins": [{"type": "heddle-bridge", "mtu": 1450}]});
     assert!(problem(&[(THIN, thin(&shorter))]).is_some());
 }
