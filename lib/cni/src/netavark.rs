@@ -113,11 +113,12 @@ fn setup(request: &Request) -> Result<Value> {
     // The daemon cannot reach a server on the container's loopback address. It then refuses all but
     // the cluster's names, and the C library asks the next of its three servers.
     if servers.iter().any(IpAddr::is_loopback) {
-        result.dns.nameservers.truncate(1);
-        result
-            .dns
-            .nameservers
-            .extend(servers.iter().map(IpAddr::to_string));
+        let chosen = Vec::from_iter(servers.iter().map(IpAddr::to_string));
+        let own = &mut result.dns.nameservers;
+        // A user who lists the daemon too has chosen its place.
+        let is_listed = own.iter().any(|server| chosen.contains(server));
+        own.truncate(usize::from(!is_listed));
+        own.extend(chosen);
     }
     Ok(status(&result))
 }

@@ -274,8 +274,15 @@ impl Resolver {
         let of_docker = self.chosen_servers.lock().read();
         let lookups = self.local_lookups.borrow();
         let of_lease = lookups.0.get(&client).map(|it| &it.servers);
-        let servers = of_lease.filter(|servers| !servers.is_empty());
-        let servers = servers.or(of_docker.0.get(&client))?.iter();
+        let servers = match of_lease.filter(|servers| !servers.is_empty()) {
+            // A podman container asks only us, so the servers before a gateway are ours to ask.
+            Some(all) if !all.iter().any(IpAddr::is_loopback) => {
+                let mut parts = all.split(|server| self.is_gateway(*server));
+                parts.next().filter(|servers| !servers.is_empty())?
+            }
+            of_lease => of_lease.or(of_docker.0.get(&client))?,
+        };
+        let servers = servers.iter();
         let has_gateway = servers.clone().any(|server| self.is_gateway(*server));
         if has_gateway {
             return None;

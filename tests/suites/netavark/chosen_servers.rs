@@ -44,6 +44,21 @@ pub fn chosen_server_answers_for_other_names() -> Result {
     ensure_fails_with(clients[0].resolve(NAME), "Refused")?;
     assert_eq!(clients[2].resolve(NAME)?, [ANSWER]);
 
+    let gateway = sh(
+        cluster.members[0].node.space(),
+        "ip -4 -o address show cbr0 | grep -o 'inet [0-9.]*' | cut -c6-",
+    )?;
+    let gateway = gateway.trim();
+    let clients = clients_with(&format!("--dns 192.0.2.1 --dns {gateway}"))?;
+    assert_eq!(clients[0].resolve(NAME)?, [ANSWER]);
+    run("rm --force --time 0 app")?;
+    run(&format!(
+        "run --detach --name app --network heddle --dns 127.0.0.1 --dns {gateway} {IMAGE}"
+    ))?;
+    let listed = run("exec app grep nameserver /etc/resolv.conf")?;
+    let expected = format!("nameserver 127.0.0.1\nnameserver {gateway}");
+    assert_eq!(listed.trim(), expected);
+
     let setting = r#"sed -i '/\[containers\]/a dns_servers = ["192.0.2.1"]' /run/containers.conf"#;
     sh(cluster.members[0].node.space(), setting)?;
     assert_eq!(clients_with("")?[0].resolve(NAME)?, [ANSWER]);
