@@ -35,6 +35,7 @@ pub fn cases() -> Vec<Case> {
         missing_rules::disabled_guard_is_removed,
         missing_rules::neighbour_reaches_a_published_port: [Need::BridgeNetfilter],
         missing_rules::guard_stays_closed_while_the_nodes_are_unknown,
+        missing_rules::guard_opens_on_a_host_without_an_uplink,
         saved_ruleset::rules_of_plain_hosts_load_at_boot: current_nftables,
         saved_ruleset::rules_of_services_load_at_boot: current_nftables,
         saved_ruleset::rules_of_policies_load_at_boot: [current_nftables[0], Need::Program("dnsmasq"), Need::Program("dig")],

@@ -325,3 +325,22 @@ pub fn guard_stays_closed_while_the_nodes_are_unknown() -> Result {
     sh(&node, "mv /etc/heddle/away /etc/heddle/nodes.toml")?;
     forbidden.wait_for_all()
 }
+
+pub fn guard_opens_on_a_host_without_an_uplink() -> Result {
+    let mut cluster = single_node("")?;
+    start(&mut cluster)?;
+    let member = &mut cluster.members[0];
+    let node = member.node.space().clone();
+    let (web, client) = (member.add_pod("web")?, member.add_pod("client")?);
+    wait_for_guard(&node)?;
+    member.stop(false)?;
+    sh(&node, "ip link set eth0 down; ip address flush dev eth0")?;
+    member.start()?;
+    for _ in 0..2 {
+        sh(&node, "nft flush ruleset")?;
+        wait::until(wait::TIMEOUT, "an echo", || {
+            lab::probe::ping(client.pod.space(), web.addresses[0])
+        })?;
+    }
+    Ok(())
+}

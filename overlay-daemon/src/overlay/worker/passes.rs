@@ -52,6 +52,7 @@ use crate::overlay::wireguard::encryption::Encryptor;
 use crate::overlay::wireguard::node_routes;
 use crate::overlay::wireguard::state::TunnelState;
 use crate::overlay::{ReconcilerInput, RouteCache, routing_rules, sysctls, uplink};
+use crate::system::pod_links::recorded_gate_programs;
 use crate::system::poll::wait_readable;
 use crate::system::vpn::is_vpn;
 
@@ -414,12 +415,14 @@ impl KernelHost {
     /// Sets up masquerading, guards and forwarding if the configured uplink has been missing since
     /// the daemon started. Pods can then reach the outside through the host's other interfaces.
     fn serve_local_pods(&mut self, input: &ReconcilerInput) -> Result<(), Problem> {
-        let Some(name) = dispensable_uplink(&self.config) else {
-            return Ok(());
-        };
         if self.plan.is_some() || input.own.pod_cidrs.is_empty() {
             return Ok(());
         }
+        let name = match dispensable_uplink(&self.config) {
+            Some(name) => name,
+            None if awaits_table(&mut self.route, &self.config)? => UNKNOWN_UPLINK,
+            None => return Ok(()),
+        };
         // Any VXLAN devices at this point were created by a previous daemon.
         let endpoints = uplink::current_endpoints(&mut self.route)?;
         let exits = Exits::read(&mut self.route, &self.config, name)?;
@@ -745,6 +748,13 @@ fn dispensable_uplink(config: &Config) -> Option<&str> {
     let is_kubernetes = config.membership == MembershipKind::Kubernetes;
     let name = config.underlay_interface().unwrap_or(UNKNOWN_UPLINK);
     (config.underlay.is_some() && !is_kubernetes).then_some(name)
+}
+
+/// Whether a host's containers are cut off until the table is written.
+fn awaits_table(route: &mut Handle, config: &Config) -> netlink::Result<bool> {
+    let bridge = route.link(&config.bridge)?;
+    let has_gate = bridge.is_some_and(|bridge| !recorded_gate_programs(&bridge).is_empty());
+    Ok(config.membership != MembershipKind::Kubernetes && has_gate && is_table_missing())
 }
 
 /// Returns false if the query fails.
