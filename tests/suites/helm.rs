@@ -40,6 +40,7 @@ pub fn cases() -> Vec<Case> {
         egress_changes_only_the_configuration: [Need::Heddle],
         distributions_render_the_overlays: [Need::Program("kubectl")],
         values_reach_the_objects: [Need::Heddle],
+        bpf_is_granted_only_where_it_is_used,
         values_for_services_reach_the_daemon_and_the_controller: [Need::Heddle],
         encryption_values_reach_the_daemon: [Need::Heddle],
         usual_values_reach_the_pods,
@@ -271,6 +272,20 @@ fn checked_configuration(objects: &[Value]) -> Result<String> {
     check
         .args(["--config", "/etc/heddle.toml", "config", "check"])
         .ok()
+}
+
+fn bpf_is_granted_only_where_it_is_used() -> Result {
+    for (options, is_granted) in [
+        ("", true),
+        ("--set networkPolicy=false", false),
+        ("--set config.disabled_guards={missing_rules}", false),
+    ] {
+        let objects = rendered(&format!("--set fastPath=false {options}"))?;
+        let pod = &find_kind(&objects, "DaemonSet")?["spec"]["template"]["spec"];
+        let added = pod["containers"][0]["securityContext"]["capabilities"]["add"].to_string();
+        ensure!(added.contains("BPF") == is_granted, "{options}: {added}");
+    }
+    Ok(())
 }
 
 fn values_reach_the_objects() -> Result {

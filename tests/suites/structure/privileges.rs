@@ -13,7 +13,7 @@ pub fn page() -> Result<String> {
         "[Security](../concepts/security.md#privileges) explains why Heddle needs these privileges. The plugins run with the privileges of the container runtime.\n\n\
          ## Capabilities of the units\n\n| unit | capabilities | purpose |\n|---|---|---|\n{}\n\
          ## Capabilities of the containers\n\nThe Helm chart grants the same capabilities as these manifests. It omits `CAP_BPF` if none of `fastPath`, `networkPolicy` and \
-         `loadBalancer` is enabled.\n\n| file | container | capabilities | host namespaces |\n|---|---|---|---|\n{}\n\
+         `loadBalancer` is enabled. `networkPolicy` needs it only for the guard `missing_rules`.\n\n| file | container | capabilities | host namespaces |\n|---|---|---|---|\n{}\n\
          ## Kubernetes RBAC permissions\n{}",
         units()?,
         containers(&objects)?,

@@ -66,7 +66,8 @@
 {{- end }}
 
 {{- /* With policies, the guard missing_rules needs eBPF. */}}
-{{- if not (or .Values.fastPath .Values.networkPolicy (.Values.loadBalancer | default dict).enabled) }}
+{{- $hasGuard := and .Values.networkPolicy (not (has "missing_rules" ((.Values.config | default dict).disabled_guards | default list))) }}
+{{- if not (or .Values.fastPath $hasGuard (.Values.loadBalancer | default dict).enabled) }}
 {{- $_ := set $daemon.securityContext.capabilities "add" (without $daemon.securityContext.capabilities.add "BPF") }}
 {{- end }}
 {{- if .Values.openshift }}
