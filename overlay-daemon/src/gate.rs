@@ -33,7 +33,7 @@ pub use self::program::GateDrops;
 use crate::core::conditions::Conditions;
 use crate::core::events::{self, EventDetails};
 use crate::core::{Cleanup, Context, Error, Feature, State, produces};
-use crate::nft::delete_table;
+use crate::nft::KernelTable;
 
 const ABOUT: About = About::new("gate");
 const SUBJECT: &str = "guard missing_rules";
@@ -92,8 +92,11 @@ pub fn remove_gate(config: &Config) -> Result<bool, GateError> {
 }
 
 fn remove(config: &Config) -> Result<bool, GateError> {
-    let had_filters = filters::remove(&mut Handle::new()?, &config.bridge)?;
-    Ok(delete_table(table::TABLE)? | delete_table(table::LATE_TABLE)? | had_filters)
+    let mut has_existed = filters::remove(&mut Handle::new()?, &config.bridge)?;
+    for table in [table::TABLE, table::LATE_TABLE] {
+        has_existed |= table::delete(&mut KernelTable::unmonitored(table)?)?;
+    }
+    Ok(has_existed)
 }
 
 /// Whether the guard `missing_rules` drops the pods' packets.

@@ -30,6 +30,7 @@ pub fn cases() -> Vec<Case> {
         reload::saved_rules_of_deleted_containers_block_no_port,
         missing_rules::flush_opens_nothing_on_a_host,
         missing_rules::flush_lifts_no_policy,
+        missing_rules::guard_comes_and_goes_without_a_lost_packet,
         missing_rules::saved_ruleset_opens_nothing_that_was_closed_since,
         missing_rules::guard_is_invisible_while_the_rules_exist,
         missing_rules::disabled_guard_is_removed,

@@ -290,8 +290,8 @@ impl Keeper {
     fn remove(&mut self) -> Result<(), Error> {
         if self.may_exist {
             self.filters.remove()?;
-            self.table.delete()?;
-            self.late_table.delete()?;
+            table::delete(&mut self.table)?;
+            table::delete(&mut self.late_table)?;
             self.may_exist = false;
         }
         Ok(())

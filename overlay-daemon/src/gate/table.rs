@@ -9,7 +9,7 @@
 
 use netlink::nft::{Element, Expr, Family, Handle, Hook, Key, Op, Table, Transaction, Type, Value};
 
-use crate::nft::replacement;
+use crate::nft::{KernelTable, ManagedTable, lacks_feature, replacement};
 
 pub const TABLE: Table = Table::new(Family::Bridge, "heddle_gate");
 pub const LATE_TABLE: Table = Table::new(Family::Inet, TABLE.name);
@@ -70,6 +70,15 @@ fn jump(mark: u32, chain: &str) -> Element {
     Element {
         value: Some(Value::Jump(chain.to_owned())),
         ..Key::number(mark).into()
+    }
+}
+
+/// Deletes either table without dropping packets, and returns whether it existed. A deletion empties
+/// the map as a flush does, so the late chains stop asking it first.
+pub fn delete(table: &mut KernelTable) -> netlink::Result<bool> {
+    match table.patch(|transaction| transaction.flush_chain(RECHECK)) {
+        Err(error) if !lacks_feature(&error) => Err(error),
+        _ => table.delete(),
     }
 }
 

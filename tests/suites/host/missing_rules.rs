@@ -1,16 +1,17 @@
 //! The guard `missing_rules`: while the tables are missing, nothing passes that they would refuse.
 use std::net::{IpAddr, TcpStream};
+use std::thread;
 
 use anyhow::{Context, ensure};
 use lab::inspect::sh;
 use lab::overlay::{Cluster, Member};
-use lab::probe::{Forbidden, TcpEcho, echo_byte, exchange, open_echo, ping};
+use lab::probe::{Forbidden, TcpEcho, UdpEcho, echo_byte, exchange, open_echo, ping};
 use lab::{Result, Space, wait};
 use serde_json::json;
 
 use super::reload::SAVE;
 use super::{publishing_pod, single_node, start};
-use crate::network_policy::attempt::Outcome;
+use crate::network_policy::attempt::{Outcome, exchange_datagram};
 use crate::network_policy::testbed::{Testbed, policy};
 use crate::networks::containers::Containers;
 
@@ -280,6 +281,39 @@ pub fn flush_lifts_no_policy() -> Result {
     assert!(!has_guard(&node)?);
     sh(&node, FLUSH)?;
     forbidden.wait_for_all()
+}
+
+pub fn guard_comes_and_goes_without_a_lost_packet() -> Result {
+    let testbed = Testbed::new()?;
+    let node = testbed.members[0].node.space();
+    let server = testbed.add(0, "server", "app=server")?;
+    let client = testbed.add(0, "client", "app=client")?;
+    let address = (server.addresses[0], 80).into();
+    let _server = UdpEcho::start(server.pod.space(), address)?;
+    let spec =
+        json!({"podSelector": {}, "ingress": [{"ports": [{"protocol": "UDP", "port": 80}]}]});
+    let toggle = || -> Result {
+        for _ in 0..10 {
+            testbed.objects.set("networkpolicies", policy("p", &spec));
+            wait_for_guard(node)?;
+            testbed.objects.delete("networkpolicies", "default/p");
+            wait::until(wait::TIMEOUT, "the guard's removal", || {
+                ensure!(!has_guard(node)?);
+                Ok(())
+            })?;
+        }
+        Ok(())
+    };
+    thread::scope(|scope| {
+        let toggling = scope.spawn(toggle);
+        client.pod.run(|| -> Result {
+            while !toggling.is_finished() {
+                exchange_datagram(address)?;
+            }
+            Ok(())
+        })?;
+        toggling.join().unwrap()
+    })
 }
 
 /// With br_netfilter and without a neighbour entry, such a frame enters the bridge twice.
