@@ -55,9 +55,10 @@ pub fn chosen_server_answers_for_other_names() -> Result {
     run(&format!(
         "run --detach --name app --network heddle --dns 127.0.0.1 --dns {gateway} {IMAGE}"
     ))?;
-    let listed = run("exec app grep nameserver /etc/resolv.conf")?;
+    let listed = run("exec app cat /etc/resolv.conf")?;
     let expected = format!("nameserver 127.0.0.1\nnameserver {gateway}");
-    assert_eq!(listed.trim(), expected);
+    assert!(listed.trim().ends_with(&expected), "{listed}");
+    assert_eq!(listed.matches("nameserver").count(), 2, "{listed}");
 
     let setting = r#"sed -i '/\[containers\]/a dns_servers = ["192.0.2.1"]' /run/containers.conf"#;
     sh(cluster.members[0].node.space(), setting)?;
