@@ -94,8 +94,11 @@ pub fn last_host_is_told_how_to_leave() -> Result {
     site.hosts.truncate(1);
 
     let output = site.provision("host1")?;
-    assert_eq!(output.status.code(), Some(1), "{output:#?}");
-    assert!(output.stderr.contains("BAD cluster: "), "{output:#?}");
+    assert!(output.status.success(), "{output:#?}");
+    assert!(
+        output.stderr.contains("`heddle forget NODE`"),
+        "{output:#?}"
+    );
 
     let host = &site.hosts[0];
     let refusal = host.command("heddle")?.arg("uninstall").output()?.stderr;
