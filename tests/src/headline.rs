@@ -10,11 +10,16 @@ const START: &str = "<!-- written by make bench -->\n";
 const END: &str = "<!-- end of figures -->\n";
 
 /// The lines of the table: the id in the results, and the description in README.
-const LINES: [(&str, &str); 9] = [
+const LINES: [(&str, &str); 12] = [
     (
         "pod.add.v4/reference-1.10.0",
         "attach a container: plugins only",
     ),
+    (
+        "attach.add",
+        "attach it to an isolated network: CPU time with the daemon",
+    ),
+    ("docker_run.port.wall", "`docker run` with a published port"),
     (
         "docker.far.isolated.trip",
         "two Docker hosts: busy round trip",
@@ -42,6 +47,10 @@ const LINES: [(&str, &str); 9] = [
     (
         "packet.direct.v4.chart.nginx",
         "two Kubernetes nodes: nginx without keep-alive",
+    ),
+    (
+        "packet.near.v4.chart.idle",
+        "one Kubernetes node: round trip in an idle pool",
     ),
     ("served.memory.10", "memory of the daemon with 10 peers"),
 ];
