@@ -3,7 +3,7 @@ use anyhow::{Context, ensure};
 use lab::inspect::sh;
 use lab::kubernetes::{FakeApiServer, FakeObjects, new_node};
 use lab::overlay::{Cluster, Member, NODES};
-use lab::probe::ping_within;
+use lab::probe::ping;
 use lab::{Result, wait};
 use serde_json::{Value, json};
 
@@ -193,7 +193,11 @@ fn expect_overlay(cluster: &Cluster) -> Result {
     remote.wait_for("readiness", |status| status["ready"] == true)?;
     let webhook = remote.add_pod("webhook")?;
     let node = cluster.members[0].node.space();
-    ping_within(node, webhook.addresses[0], wait::TIMEOUT).map(drop)
+    // Until n1 has its route, the kernel refuses to send.
+    wait::until(wait::TIMEOUT, "an echo", || {
+        ping(node, webhook.addresses[0])
+    })
+    .map(drop)
 }
 
 fn has_listed_daemon_sets(objects: &FakeObjects) -> bool {
