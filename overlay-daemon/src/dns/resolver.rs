@@ -267,9 +267,9 @@ impl Resolver {
         others.take(MAX_SERVERS).copied().collect()
     }
 
-    /// The servers that a container chose with `docker run --dns`. Returns `None` if it should
-    /// resolve external names like the host, because it chose no servers or one of them is a
-    /// gateway address.
+    /// The servers that a container chose with `--dns`. Returns `None` if it should resolve
+    /// external names like the host, because it chose no servers or has listed a gateway. For
+    /// podman, the servers before that gateway still count, unless the list has a loopback address.
     fn servers_chosen_by(&self, client: IpAddr) -> Option<Vec<SocketAddr>> {
         let of_docker = self.chosen_servers.lock().read();
         let lookups = self.local_lookups.borrow();

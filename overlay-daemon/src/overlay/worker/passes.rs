@@ -414,6 +414,7 @@ impl KernelHost {
 
     /// Sets up masquerading, guards and forwarding if the configured uplink has been missing since
     /// the daemon started. Pods can then reach the outside through the host's other interfaces.
+    /// Without a configured uplink, this happens only if the gate waits for the table.
     fn serve_local_pods(&mut self, input: &ReconcilerInput) -> Result<(), Problem> {
         if self.plan.is_some() || input.own.pod_cidrs.is_empty() {
             return Ok(());
