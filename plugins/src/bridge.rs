@@ -11,6 +11,7 @@ mod early_connection;
 mod flooding;
 mod gateway;
 mod guards;
+mod leasing;
 mod mac;
 mod mark;
 mod mtu;
@@ -133,7 +134,7 @@ fn add<'a>(
         early_connection::start(&mut host, &mut nft, call, conf, &veth, &netns, undo)?;
     }
     let mut result = match &ipam {
-        Some(ipam) => ipam.allocate(call, CONTAINER_INDEX, undo)?,
+        Some(ipam) => leasing::allocate(&mut host, call, conf, bridge.index, ipam, undo)?,
         None => AddResult::default(),
     };
     let leased_at = clock::monotonic();

@@ -168,7 +168,8 @@ impl Ipam {
         Ok(result)
     }
 
-    fn release(&self, call: &Call) -> Result<()> {
+    /// Runs the plugin's DEL, and returns its error.
+    pub fn release(&self, call: &Call) -> Result<()> {
         match self {
             Self::Bundled(bundled) => bundled.plugin().del(call),
             Self::Executable(name) => delegate::run(call, name, Command::Del),

@@ -3,6 +3,7 @@ use anyhow::ensure;
 use lab::inspect::sh;
 use lab::kubernetes::{FakeApiServer, FakeObjects, new_node};
 use lab::overlay::{Cluster, Member, NODES};
+use lab::probe::ping;
 use lab::{Pod, Result, wait};
 use serde_json::{Value, json};
 
@@ -190,6 +191,34 @@ pub fn newest_pod_identifies_the_active_network() -> Result {
     server.update_nodes([(name, object)].into());
     let _foreign = add_foreign_pod(member)?;
     expect_condition(&server, "False", "another network")
+}
+
+/// The other network is like kindnet: `ptp` with the Node's pod CIDRs, and its own leases.
+pub fn addresses_of_running_pods_are_skipped() -> Result {
+    let (mut cluster, _server) = Cluster::on_kubernetes("", &FakeObjects::default(), |_| ())?;
+    let member = &cluster.members[0];
+    // The families collide at different addresses.
+    let ranges = json!([
+        [{"subnet": "10.32.1.0/24"}],
+        [{"subnet": "fd32:0:0:1::/64", "rangeStart": "fd32:0:0:1::4"}],
+    ]);
+    let ipam = json!({"type": "heddle-host-local", "ranges": ranges});
+    let ptp = json!({"type": "heddle-ptp", "ipam": ipam});
+    configure(member, "10-kindnet.conflist", &ptp)?;
+    let running = [member.node.pod("first")?, member.node.pod("second")?];
+    for pod in &running {
+        pod.cnitool("add", "other").env("CNI_ARGS", POD_ARGS).ok()?;
+    }
+    cluster.start()?;
+    cluster.ready()?;
+    let new = cluster.members[0].add_pod("new")?;
+    let addresses = Vec::from_iter(new.addresses.iter().map(ToString::to_string));
+    assert_eq!(addresses, ["10.32.1.6", "fd32:0:0:1::6"]);
+    let remote = cluster.members[1].add_pod("remote")?;
+    for address in &remote.addresses {
+        ping(new.pod.space(), *address)?;
+    }
+    Ok(())
 }
 
 fn without_pod_cidrs(status: &str, reason: &str) -> Result<(Cluster, FakeApiServer)> {
