@@ -20,6 +20,7 @@ pub fn cases() -> Vec<Case> {
         reachability::filtered_direct_path_is_not_tried_again,
         reachability::static_cluster_needs_no_cluster_cidrs,
         isolation::idle_containers_are_not_overheard,
+        isolation::copy_of_the_conflist_follows_the_exemptions,
         isolation::address_is_closed_to_the_other_networks_of_its_container,
         isolation::address_opens_when_the_client_joins_its_network,
         isolation::disconnection_needs_no_daemon,

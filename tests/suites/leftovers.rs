@@ -30,6 +30,7 @@ pub fn cases() -> Vec<Case> {
         running_network::network_with_our_vni_leaves_our_pods_guarded,
         running_network::policies_do_not_apply_before_our_first_pod,
         running_network::newest_pod_identifies_the_active_network,
+        running_network::addresses_of_running_pods_are_skipped,
         stray_conflist::taints_the_node_until_it_is_renamed,
         stray_conflist::overlay_works_although_the_stray_plugin_is_installed,
         stray_conflist::keeps_the_taint_through_a_restart,
@@ -212,6 +213,16 @@ fn outdated_conflist_adds_pods_to_the_current_subnet() -> Result {
         link.contains("mtu 1300") && link.contains("10.32.9.3/24"),
         "{link}"
     );
+
+    let edit = r#"sed -i 's|"ipam": {|&"dataDir": "/run/leases",|' /run/former/*"#;
+    sh(member.node.space(), edit)?;
+    let moved = member.node.pod("moved")?;
+    for (verb, count) in [("add", "1"), ("del", "0")] {
+        let mut call = moved.cnitool(verb, "heddle");
+        call.env("NETCONFPATH", "/run/former").ok()?;
+        let leases = "find /run/leases/heddle -name '10.*' | wc -l";
+        assert_eq!(sh(member.node.space(), leases)?.trim(), count);
+    }
 
     // The plugin of 0.7.0 leaves the former gateway on the bridge.
     sh(member.node.space(), "ip address add 10.32.1.1/24 dev cbr0")?;

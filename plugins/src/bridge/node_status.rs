@@ -39,6 +39,12 @@ impl NodeStatus {
         if *self.plugin.get("name")? != call.conf.name {
             return None;
         }
+        // DEL does not read this file, and must find the leases.
+        if let Some(directory) = call.conf.raw().pointer("/ipam/dataDir")
+            && let Some(Value::Object(ipam)) = self.plugin.get_mut("ipam")
+        {
+            ipam.insert("dataDir".to_owned(), directory.clone());
+        }
         // CHECK ignores the keys that ADD did not have, so the list itself stays too.
         for key in kept_keys.into_iter().chain(["keptKeys".to_owned()]) {
             match call.conf.raw().get(&key) {

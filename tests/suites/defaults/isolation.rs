@@ -52,6 +52,30 @@ pub fn idle_containers_are_not_overheard() -> Result {
     Ok(())
 }
 
+pub fn copy_of_the_conflist_follows_the_exemptions() -> Result {
+    let mut cluster = single_node(r#"source_exemptions = [{ranges = ["10.9.0.0/16"]}]"#)?;
+    start(&mut cluster)?;
+    let member = &cluster.members[0];
+    member.add_pod("first")?;
+    let outdate = "cp -r /etc/cni/net.d /run/copy; sed -i s/10.9.0.0/10.8.0.0/ /run/copy/*
+                   grep -q 10.8.0.0 /run/copy/*";
+    sh(member.node.space(), outdate)?;
+    let pod = member.node.pod("router")?;
+    let call = |verb, range| {
+        pod.cnitool(verb, "heddle")
+            .env("NETCONFPATH", "/run/copy")
+            .env(
+                "CNI_ARGS",
+                format!("IgnoreUnknown=1;ALLOWED_SOURCES={range}"),
+            )
+            .ok()
+    };
+    let refusal = format!("{:#}", call("add", "10.8.0.0/24").unwrap_err());
+    ensure!(refusal.contains("sourceExemptions"), "{refusal}");
+    call("add", "10.9.0.0/24")?;
+    call("check", "10.9.0.0/24").map(drop)
+}
+
 /// The container `app` is in two networks, and its first interface is in `back`. Its own
 /// connections use that interface's address, so replies to that address must still get through.
 pub fn address_is_closed_to_the_other_networks_of_its_container() -> Result {
