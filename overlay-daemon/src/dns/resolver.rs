@@ -135,16 +135,12 @@ impl Resolver {
             }
             if let Some(servers) = self.servers_chosen_by(client) {
                 // We cannot reach the container's own server. It is next in its resolv.conf.
-                if servers.iter().any(|server| server.ip().is_loopback()) {
+                if servers.iter().any(IpAddr::is_loopback) {
                     self.counters.count(Outcome::Refused);
                     return Resolution::Ready(query.error(ResponseCode::Refused));
                 }
-                // The host's loopback addresses come in their IPv4-mapped form.
-                let canonical =
-                    |it: &SocketAddr| SocketAddr::new(it.ip().to_canonical(), it.port());
-                return Resolution::Pending(Awaited::Servers(
-                    servers.iter().map(canonical).collect(),
-                ));
+                let servers = servers.into_iter().flat_map(|it| self.sockets_of(it));
+                return Resolution::Pending(Awaited::Servers(servers.collect()));
             }
             lookup = look_up_in_hosts(query, &self.hosts.lock().read());
         }
@@ -268,27 +264,29 @@ impl Resolver {
     }
 
     /// The servers that a container chose with `--dns`. Returns `None` if it should resolve
-    /// external names like the host, because it chose no servers or has listed a gateway. For
-    /// podman, the servers before that gateway still count, unless the list has a loopback address.
-    fn servers_chosen_by(&self, client: IpAddr) -> Option<Vec<SocketAddr>> {
+    /// external names like the host, because it chose no servers, or has listed a gateway and asks
+    /// the servers before that itself.
+    fn servers_chosen_by(&self, client: IpAddr) -> Option<Vec<IpAddr>> {
         let of_docker = self.chosen_servers.lock().read();
         let lookups = self.local_lookups.borrow();
         let of_lease = lookups.0.get(&client).map(|it| &it.servers);
-        let servers = match of_lease.filter(|servers| !servers.is_empty()) {
-            // A podman container asks only us, so the servers before a gateway are ours to ask.
-            Some(all) if !all.iter().any(IpAddr::is_loopback) => {
-                let mut parts = all.split(|server| self.is_gateway(*server));
-                parts.next().filter(|servers| !servers.is_empty())?
-            }
-            of_lease => of_lease.or(of_docker.0.get(&client))?,
-        };
-        let servers = servers.iter();
-        let has_gateway = servers.clone().any(|server| self.is_gateway(*server));
-        if has_gateway {
-            return None;
+        let of_lease = of_lease.filter(|servers| !servers.is_empty());
+        let servers = of_lease.or(of_docker.0.get(&client))?;
+        // A podman container asks only us, unless its list has a loopback address.
+        let asks_only_us = of_lease.is_some() && !servers.iter().any(IpAddr::is_loopback);
+        match servers.iter().position(|server| self.is_gateway(*server)) {
+            None => Some(servers.clone()),
+            Some(gateway) => (asks_only_us && gateway > 0).then(|| servers[..=gateway].to_vec()),
         }
-        let with_port = servers.map(|server| SocketAddr::new(*server, DNS_PORT));
-        Some(with_port.collect())
+    }
+
+    /// Where to ask a chosen server. A gateway stands for the host's servers.
+    fn sockets_of(&self, server: IpAddr) -> Vec<SocketAddr> {
+        if self.is_gateway(server) {
+            return self.servers_of_host();
+        }
+        // The host's loopback addresses come in their IPv4-mapped form.
+        vec![SocketAddr::new(server.to_canonical(), DNS_PORT)]
     }
 
     /// Whether an address is any node's gateway address. A host may list one as its name server,

@@ -63,5 +63,11 @@ pub fn chosen_server_answers_for_other_names() -> Result {
     let setting = r#"sed -i '/\[containers\]/a dns_servers = ["192.0.2.1"]' /run/containers.conf"#;
     sh(cluster.members[0].node.space(), setting)?;
     assert_eq!(clients_with("")?[0].resolve(NAME)?, [ANSWER]);
+
+    // The gateway stands for the host's servers, which answer if the first server is down.
+    let of_host = "rm -f /etc/resolv.conf; echo nameserver 192.0.2.1 >/etc/resolv.conf";
+    sh(cluster.members[0].node.space(), of_host)?;
+    let clients = clients_with(&format!("--dns 192.0.2.99 --dns {gateway}"))?;
+    wait_for_answer(&clients[0], NAME, ANSWER)?;
     run("rm --force --time 0 app").map(drop)
 }
