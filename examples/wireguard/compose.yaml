@@ -14,6 +14,8 @@ services:
       PEERS: ${CLIENTS:-laptop}
       # Clients ask the server for names, and the server asks Heddle.
       PEERDNS: 10.13.13.1, heddle.internal
+      # The server forwards only to the containers' range.
+      CLUSTER_CIDR: ${CLUSTER_CIDR:-10.32.0.0/12}
       # Clients send only this through the tunnel: the server's address and the containers' range.
       ALLOWEDIPS: 10.13.13.1/32, ${CLUSTER_CIDR:-10.32.0.0/12}
       LOG_CONFS: "false" # Keeps the clients' keys out of the log.

@@ -24,6 +24,7 @@ pub fn laptop_reaches_only_the_chosen_networks() -> Result {
     tutorial::follow(GUIDE, |step| {
         if step.command.contains("wg-quick down") {
             large_file_arrives(&site)?;
+            lan_stays_closed(&site)?;
             networks_are_opened_and_closed(&site)?;
             access_survives_reboots(&mut site)?;
         }
@@ -41,6 +42,21 @@ fn large_file_arrives(site: &Site) -> Result {
     site.host2.sh("docker cp /usr/bin/busybox wiki:/large")?;
     let compare = "curl -sS --max-time 60 http://wiki/large | cmp - /usr/bin/busybox";
     site.laptop.sh(compare).map(drop)
+}
+
+/// The client routes the router of host1's LAN into the tunnel.
+fn lan_stays_closed(site: &Site) -> Result {
+    let ping = "ping -c 1 -W 3 192.0.1.1 >/dev/null && echo open || echo closed";
+    let of_server = site
+        .host1
+        .sh(&format!("{COMPOSE} exec -T server sh -c '{ping}'"))?;
+    assert_eq!(of_server.trim(), "open");
+    let of_client = site.laptop.sh(&format!(
+        "wg set office peer $(wg show office peers) allowed-ips 0.0.0.0/0
+         ip route add 192.0.1.1 dev office; {ping}; ip route delete 192.0.1.1"
+    ))?;
+    assert_eq!(of_client.trim(), "closed");
+    Ok(())
 }
 
 fn networks_are_opened_and_closed(site: &Site) -> Result {
