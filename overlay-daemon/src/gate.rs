@@ -26,6 +26,7 @@ use netlink::nft::Table;
 use node_api::config::Config;
 use node_api::status::{About, Status, Warning};
 use node_api::{Problem, Severity};
+use tracing::warn;
 
 pub use self::error::Error as GateError;
 use self::keeper::{Keeper, Limitations};
@@ -47,7 +48,10 @@ impl Feature for GateFeature {
     fn start(&self, context: &mut Context) -> Result<(), Error> {
         let config = context.config.clone();
         if !config.may_guard_missing_rules() {
-            remove(&config).map_err(|error| Problem::new(SUBJECT, error))?;
+            // A daemon that was killed leaves the guard behind, and this one may lack CAP_BPF.
+            if let Err(error) = remove(&config) {
+                warn!(%error, "cannot remove the {SUBJECT}, so a flush of nftables would cut off the pods: grant CAP_BPF once, or reboot");
+            }
             return Ok(());
         }
         context.track::<Limitations>();

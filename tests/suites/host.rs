@@ -33,7 +33,7 @@ pub fn cases() -> Vec<Case> {
         missing_rules::guard_comes_and_goes_without_a_lost_packet,
         missing_rules::saved_ruleset_opens_nothing_that_was_closed_since,
         missing_rules::guard_is_invisible_while_the_rules_exist,
-        missing_rules::disabled_guard_is_removed,
+        missing_rules::disabled_guard_is_removed: [Need::Program("strace")],
         missing_rules::neighbour_reaches_a_published_port: [Need::BridgeNetfilter],
         missing_rules::guard_stays_closed_while_the_nodes_are_unknown,
         missing_rules::guard_opens_on_a_host_without_an_uplink,

@@ -225,6 +225,12 @@ pub fn disabled_guard_is_removed() -> Result {
     member
         .heddle("config set disabled_guards missing_rules")
         .ok()?;
+    // A runtime's seccomp profile forbids this call without CAP_BPF. The daemon still runs.
+    let fault = "--inject=bpf:error=EPERM";
+    member.start_by(&["strace", "-Df", "-o/dev/null", "--trace=bpf", fault])?;
+    member.wait_ready(0)?;
+    ping(&node, pod.addresses[0])?;
+    member.stop(false)?;
     member.start()?;
     member.wait_ready(0)?;
     assert!(!has_guard(&node)?);
