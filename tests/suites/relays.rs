@@ -43,6 +43,7 @@ pub fn cases() -> Vec<Case> {
         failures::low_mtu_link_without_fragments_carries_tcp,
         failures::host_returns_elsewhere_after_all_keys_were_replaced,
         kubernetes::homes_stay_connected_and_unreadable_through_failures,
+        kubernetes::pair_without_a_plain_path_starts_to_encrypt_through_the_relay,
         kubernetes::workers_in_one_lan_are_upgraded_and_return_without_loss: [Need::Release(PREVIOUS)],
         lines::relay_connects_ipv4_only_and_ipv6_only_hosts,
         lines::hidden_host_reconnects_after_its_clock_is_set_back: [Need::Variable("HEDDLE_KERNEL")],

@@ -18,7 +18,7 @@ use crate::membership::OwnNode;
 use crate::overlay::OverlayReport;
 use crate::overlay::underlay::ProbeFindings;
 
-/// The names of encrypted peers whose paths lose all probes, or lose packets of the minimum MTU.
+/// The names of peers that need encryption, and whose paths lose all probes, or lose packets of the minimum MTU.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct TroubledPeers(pub BTreeSet<String>);
 

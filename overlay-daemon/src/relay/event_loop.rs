@@ -116,9 +116,11 @@ impl EventLoop {
             if let Some((transit, programmed)) = transit.zip(programmed.as_ref()) {
                 self.paths
                     .adopt_tunnels(&transit, &programmed.lan_endpoints);
+                let troubled = troubled.borrow_and_update().0.clone();
+                self.paths.set_nodes(&transit, &troubled);
+                let plain = programmed.plain.iter().map(|name| &**name);
                 self.paths
-                    .set_nodes(&transit, &troubled.borrow_and_update().0);
-                self.paths.reset_pairs(&programmed.plain);
+                    .reset_pairs(plain.filter(|name| !troubled.contains(*name)));
                 self.publish();
             }
         }

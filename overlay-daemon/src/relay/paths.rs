@@ -141,11 +141,8 @@ impl Paths {
 
     /// Resets the state of the peers in `names`, so that they have no relay and are not probed
     /// until the next [`Self::set_nodes`].
-    pub fn reset_pairs(&mut self, names: &BTreeSet<Arc<str>>) {
-        for node in names
-            .iter()
-            .filter_map(|name| self.transit.peers.get(&**name))
-        {
+    pub fn reset_pairs<'a>(&mut self, names: impl Iterator<Item = &'a str>) {
+        for node in names.filter_map(|name| self.transit.peers.get(name)) {
             self.pairs.insert(node.id, Pair::default());
         }
     }

@@ -160,7 +160,7 @@ fn pair_that_becomes_plain_loses_its_relay_and_ignores_the_peers_doubts() {
     net.configure(A, &[B]);
     net.run(5);
     assert!(net.detour(B, A).is_relayed);
-    net.nodes[B].reset_pairs(&[A.to_string().into()].into());
+    net.nodes[B].reset_pairs([A.to_string().as_str()].into_iter());
     net.run(10);
     assert!(net.nodes[B].choices().is_empty() && net.nodes[B].lanes().is_empty());
     assert!(net.nodes[B].tick().is_empty());

@@ -13,6 +13,7 @@ use lab::overlay::{Internet, Member, wait_for_route};
 use lab::probe::{Capture, TcpEcho, exchange};
 use lab::releases::{PREVIOUS, Programs};
 use lab::{Fabric, Result, Trust, wait};
+use serde_json::json;
 
 use super::{Traffic, expect_output, lose_tunnels, untrusted_internet};
 use crate::anywhere::expect_connectivity;
@@ -37,8 +38,7 @@ impl Cluster {
     /// A control-plane Node at 192.0.1.`number`.
     fn server(&self, name: &str, number: u8) -> Result<Member> {
         let (_, mut node) = new_node(name, &format!("192.0.1.{number}"), number);
-        node["metadata"]["labels"] =
-            serde_json::json!({"node-role.kubernetes.io/control-plane": ""});
+        node["metadata"]["labels"] = json!({"node-role.kubernetes.io/control-plane": ""});
         self.api.update_nodes(vec![(name.to_owned(), node)]);
         member(&self.internet.fabric, name, number)
     }
@@ -126,6 +126,44 @@ pub fn homes_stay_connected_and_unreadable_through_failures() -> Result {
         expect_encrypted(capture, "the failures")?;
     }
     Ok(())
+}
+
+/// `b` has the region's label by mistake, so its path to `a` is plain and leads nowhere.
+pub fn pair_without_a_plain_path_starts_to_encrypt_through_the_relay() -> Result {
+    const REGION: &str = "topology.kubernetes.io/region";
+    let cluster = Cluster::new()?;
+    let internet = &cluster.internet.fabric;
+    let cloud = Site::new(internet, 10, Nat::Random)?;
+    let home = Site::new(internet, 20, Nat::Random)?;
+    let mut members = [
+        cluster.server("server", 11)?,
+        cluster.worker("a", &cloud, 21)?,
+        cluster.worker("b", &home, 22)?,
+    ];
+    let labelled = |name, address, number, labels| {
+        let (name, mut node) = new_node(name, address, number);
+        node["metadata"]["labels"] = labels;
+        (name, node)
+    };
+    let of_server = json!({REGION: "cloud", "node-role.kubernetes.io/control-plane": ""});
+    cluster.api.update_nodes(vec![
+        labelled("server", "192.0.1.11", 11, of_server),
+        labelled("a", "192.168.1.21", 21, json!({REGION: "cloud"})),
+        labelled("b", "192.168.1.22", 22, json!({REGION: "cloud"})),
+    ]);
+    for member in &mut members {
+        member.start()?;
+    }
+    let [_, a, b] = &members;
+    for (own, peer) in [(a, "b"), (b, "a")] {
+        own.wait_for("the plain path's failure", |status| {
+            status["peers"][peer]["state"] == "unreachable"
+        })?;
+    }
+    let hidden = labelled("b", "192.168.1.22", 22, json!({}));
+    cluster.api.update_nodes(vec![hidden]);
+    wait_for_route(a, b, &["server"])?;
+    expect_connectivity(&[a, b])
 }
 
 pub fn workers_in_one_lan_are_upgraded_and_return_without_loss() -> Result {

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use node_api::status::Received;
+use node_api::status::{PendingEncryption, Received};
 use prometheus_client::metrics::histogram::Histogram;
 
 use super::direct_paths::DirectPaths;
@@ -123,16 +123,17 @@ impl ProbeTable {
     }
 
     /// The names of the encrypted peers that do not reply, or only to packets below the minimum
-    /// MTU.
+    /// MTU. A silent peer counts even before its first handshake, which may need a relay.
     pub fn troubled(&self) -> BTreeSet<String> {
         self.names(|name, probe| {
             let is_silent = !probe.is_new() && !probe.is_reachable();
-            let is_encrypted = || {
-                self.paths
-                    .get(name)
-                    .is_some_and(|paths| paths.tunnel.is_some())
-            };
-            (is_silent || probe.lost_size().is_some()) && is_encrypted()
+            self.paths.get(name).is_some_and(|paths| {
+                if paths.tunnel.is_some() {
+                    is_silent || probe.lost_size().is_some()
+                } else {
+                    is_silent && paths.pending_encryption == Some(PendingEncryption::Handshake)
+                }
+            })
         })
     }
 
