@@ -157,7 +157,9 @@ impl Site {
             sh(&app, "ip link set gw0 down")?;
         }
         let report = self.docker.command(HEDDLE, "doctor").output()?.stdout;
-        ensure!(!report.contains("another driver's"), "{report}");
+        for false_alarm in ["another driver's", "no usable network namespace"] {
+            ensure!(!report.contains(false_alarm), "{report}");
+        }
         Ok(())
     }
 

@@ -45,7 +45,13 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     let mut problems = Vec::new();
     let mut skipped = Vec::new();
     let mut older_pods = PROTECTIONS.map(|key| (key, Vec::new()));
+    let mut of_docker = 0;
     for (pod, result) in &pods {
+        // The Docker driver records no namespace if CHECK cannot pass for a healthy container.
+        if pod.netns.is_none() && pod.capability_args.contains_key(runtime::DOCKER_DETAILS) {
+            of_docker += 1;
+            continue;
+        }
         if !has_netns(pod) {
             skipped.push("the runtime has recorded no usable network namespace".to_owned());
             continue;
@@ -92,9 +98,12 @@ pub fn check(context: &mut Context) -> Option<Vec<NodeProblem>> {
     for (count, reason) in skipped.iter().sorted().dedup_with_count().take(LISTED) {
         problems.push(NodeProblem::unknown(some(count), reason));
     }
-    if !rearranged.is_empty() {
-        let state = "not checked, because they have rearranged their interface";
-        problems.push(NodeProblem::ok(some(rearranged.len()), state));
+    for (count, reason) in [
+        (rearranged.len(), "they have rearranged their interface"),
+        (of_docker, "Docker has configured their interface"),
+    ] {
+        let state = format!("not checked, because {reason}");
+        problems.extend((count > 0).then(|| NodeProblem::ok(some(count), state)));
     }
     Some(problems)
 }

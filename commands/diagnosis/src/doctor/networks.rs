@@ -125,7 +125,7 @@ fn differing_ports(network: &ListedNetwork) -> Option<NodeProblem> {
     Some(NodeProblem::warning(
         format!("network {}", network.name),
         format!(
-            "its ports differ, so the stricter list applies: {}",
+            "its ports differ, so only the common ones are allowed between these hosts: {}",
             lists.format("; ")
         ),
         "give it the same list on all hosts, with `heddle provision --network`",
