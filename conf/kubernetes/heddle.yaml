@@ -276,7 +276,7 @@ spec:
       expression: request.userInfo.extra[?"authentication.kubernetes.io/node-name"][0].orValue("")
   validations:
     - expression: variables.nodeName != "" && variables.nodeName == request.name
-      message: the service account heddle can only change the Node on which its pod runs; give a daemon outside a pod its own account
+      message: an account whose name ends with heddle can only change the Node on which its pod runs; give a daemon outside a pod another account
       reason: Forbidden
     # Peers accept only underlay addresses that are in the Node's status.
     - expression: object.status.?addresses.orValue([]) == oldObject.status.?addresses.orValue([])

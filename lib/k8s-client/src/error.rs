@@ -98,7 +98,8 @@ impl Action<'_> {
                 "check that the service account's token or the credentials in \"kubeconfig\" are valid, and that the server's URL has https://"
                     .into(),
             ),
-            ErrorKind::Forbidden => Some(format!(
+            // An admission policy's message has its own remedy.
+            ErrorKind::Forbidden if !message.contains("ValidatingAdmissionPolicy") => Some(format!(
                 "grant the verb \"{verb}\" on \"{resource}\" (conf/kubernetes/base/rbac.yaml)"
             )),
             _ => None,
