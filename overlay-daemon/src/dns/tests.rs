@@ -1,7 +1,6 @@
 //! The decisions of the server that the lab's cases do not reach.
 
 use base::Protocol;
-use cni::networks::Networks;
 use hickory_proto::op::{self, Message, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
 use node_host::resolver_files::parse_servers;
@@ -179,24 +178,6 @@ fn incomplete_directory_denies_no_name() {
         "Undecided"
     );
     assert!(look_up(&zone, "web.heddle.internal.", RecordType::A).contains("10.32.0.2"));
-}
-
-#[test]
-fn bare_name_is_forwarded_only_once_the_directory_is_complete() {
-    let zone = zone();
-    let container = Viewer::Container {
-        networks: Networks::default(),
-        namespace: None,
-        addresses: Vec::new(),
-    };
-    let look_up = |name| {
-        let query = Query::parse(&encode(name, RecordType::A), Protocol::Udp).unwrap();
-        zone.look_up(&query, &container)
-    };
-    assert!(matches!(look_up("db."), Lookup::Foreign));
-    zone.directory.update(|content| content.is_complete = false);
-    assert!(matches!(look_up("db."), Lookup::Undecided));
-    assert!(matches!(look_up("example.test."), Lookup::Foreign));
 }
 
 #[test]

@@ -75,11 +75,6 @@ impl Zone {
             if viewer.is_short_name_down(&names.index, &query.name) {
                 return Lookup::Missing;
             }
-            // The host's servers might know another machine by the name of a remote container.
-            let is_bare = !query.name.is_empty() && !query.name.contains('.');
-            if is_bare && !names.is_complete && !matches!(viewer, Viewer::Host) {
-                return Lookup::Undecided;
-            }
         }
         Lookup::Foreign
     }
