@@ -62,6 +62,7 @@ impl Plugin for Bridge {
     /// Finds everything by attachment alone, because the configuration may have changed since ADD,
     /// and the network namespace and `prevResult` may be missing.
     fn del(&self, call: &Call) -> Result<()> {
+        let call = &*node_status::leasing_call(call);
         let disconnection = disconnection::prepare(call);
         let daemon = disconnection.as_ref().ok().copied().flatten();
         ipam::del_with(call, || detach(call).and(disconnection.map(drop)))?;
@@ -72,7 +73,8 @@ impl Plugin for Bridge {
     }
 
     fn check(&self, call: &Call) -> Result<()> {
-        let call = node_status::checked_call(call)?;
+        let call = node_status::leasing_call(call);
+        let call = node_status::checked_call(&call)?;
         let conf = BridgeConf::from_call(&call)?;
         ipam::check(&call)?;
         check::check(&call, &conf)

@@ -217,10 +217,10 @@ fn outdated_conflist_adds_pods_to_the_current_subnet() -> Result {
     let edit = r#"sed -i 's|"ipam": {|&"dataDir": "/run/leases",|' /run/former/*"#;
     sh(member.node.space(), edit)?;
     let moved = member.node.pod("moved")?;
-    for (verb, count) in [("add", "1"), ("del", "0")] {
+    for (verb, count) in [("add", "3"), ("check", "3"), ("del", "2")] {
         let mut call = moved.cnitool(verb, "heddle");
         call.env("NETCONFPATH", "/run/former").ok()?;
-        let leases = "find /run/leases/heddle -name '10.*' | wc -l";
+        let leases = "find /var/lib/cni/networks/heddle -name '10.*' | wc -l";
         assert_eq!(sh(member.node.space(), leases)?.trim(), count);
     }
 

@@ -39,12 +39,6 @@ impl NodeStatus {
         if *self.plugin.get("name")? != call.conf.name {
             return None;
         }
-        // DEL does not read this file, and must find the leases.
-        if let Some(directory) = call.conf.raw().pointer("/ipam/dataDir")
-            && let Some(Value::Object(ipam)) = self.plugin.get_mut("ipam")
-        {
-            ipam.insert("dataDir".to_owned(), directory.clone());
-        }
         // CHECK ignores the keys that ADD did not have, so the list itself stays too.
         for key in kept_keys.into_iter().chain(["keptKeys".to_owned()]) {
             match call.conf.raw().get(&key) {
@@ -95,6 +89,23 @@ pub fn current_call(call: &Call) -> Result<Cow<'_, Call>> {
         call.conf.replace_plugin_keys(plugin);
     }
     Ok(Cow::Owned(call))
+}
+
+/// Returns the call with the daemon's `ipam` if its own names a lease directory, so that DEL and
+/// CHECK find the leases where ADD has put them.
+pub fn leasing_call(call: &Call) -> Cow<'_, Call> {
+    let with_daemons_ipam = || {
+        call.conf.raw().pointer("/ipam/dataDir")?;
+        let following: Following = call.conf.parse().ok()?;
+        let status = read(&following.status_file?).ok()?;
+        let mut plugin = status.plugin_for(call, following.kept_keys)?;
+        let mut keys = call.conf.raw().as_object()?.clone();
+        keys.insert("ipam".to_owned(), plugin.remove("ipam")?);
+        let mut call = call.clone();
+        call.conf.replace_plugin_keys(keys);
+        Some(call)
+    };
+    with_daemons_ipam().map_or(Cow::Borrowed(call), Cow::Owned)
 }
 
 /// Returns the call for CHECK. It has the daemon's exemptions, and lacks the protections that the
