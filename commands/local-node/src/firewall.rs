@@ -78,7 +78,7 @@ fn expected_openings(
     };
     let mut expected = openings(config, mode);
     // Hosts are always set up for relays, but Kubernetes nodes only while a Node is hidden.
-    if !config.supports_relays() && status.is_some_and(may_relay) {
+    if !config.supports_relays() && is_relay(status) {
         let ports = vec![config.probe_port];
         expected.extend(open_ports(Protocol::Udp, ports, Some(TRANSIT_PREFIX)));
         expected.push(Opening::Forwarding(TRANSIT_PREFIX));
@@ -86,12 +86,9 @@ fn expected_openings(
     expected
 }
 
-/// Whether this node has a public address, and a hidden peer that may need it to reach another.
-fn may_relay(status: &Status) -> bool {
-    let mut trust = status.trust.iter();
-    trust.any(|trust| trust.exposure.is_some() && !trust.is_hidden)
-        && status.peers.len() > 1
-        && status.peers.values().any(|peer| peer.is_hidden)
+fn is_relay(status: Option<&Status>) -> bool {
+    let trust = status.and_then(|status| status.trust.as_ref());
+    trust.is_some_and(|trust| trust.is_relay)
 }
 
 /// Whether the tunnel to this peer is failing in a way that a firewall could cause.
@@ -284,35 +281,6 @@ mod tests {
                 format!("UDP ports {expected}")
             );
         }
-    }
-
-    #[test]
-    fn public_kubernetes_node_must_relay_for_hidden_ones() {
-        let config = Config {
-            membership: MembershipKind::Kubernetes,
-            ..Config::default()
-        };
-        let mentions = |is_hidden, has_hidden_peers| {
-            let peer = Peer {
-                is_hidden: has_hidden_peers,
-                ..Peer::default()
-            };
-            let status = Status {
-                trust: Some(TrustState {
-                    exposure: Some("any".to_owned()),
-                    is_hidden,
-                    ..TrustState::default()
-                }),
-                peers: ["n2", "n3"].map(|it| (it.to_owned(), peer.clone())).into(),
-                ..Status::default()
-            };
-            let expected = expected_openings(&config, EncryptionMode::Preferred, Some(&status));
-            let text = expected.iter().join("; ");
-            text.matches(&TRANSIT_PREFIX.to_string()).count()
-        };
-        assert_eq!(mentions(false, true), 2);
-        assert_eq!(mentions(true, true), 0);
-        assert_eq!(mentions(false, false), 0);
     }
 
     #[test]

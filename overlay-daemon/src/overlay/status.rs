@@ -120,11 +120,18 @@ pub(super) fn fill(state: &State, status: &mut Status) {
         status.underlay = Some(underlay.name.clone());
         status.vpn = underlay.vpn.as_ref().map(|vpn| vpn.name.clone());
         status.endpoints.clone_from(&underlay.endpoints);
+        let mut transit = report.tunnels.iter().flat_map(|it| &it.transit);
+        let is_relay = transit.any(|transit| {
+            transit.relays.contains_key(&transit.own.id)
+                && transit.peers.len() > 1
+                && transit.peers.values().any(|peer| peer.is_hidden)
+        });
         status.trust = Some(TrustState {
             networks: underlay.trust.networks.clone(),
             exposure: underlay.trust.exposure.map(|cause| cause.to_string()),
             obstacle,
             is_hidden: report.known_addresses.is_hidden,
+            is_relay,
         });
     }
     status.mtu = report.underlay.as_ref().map(Underlay::overlay_mtu);

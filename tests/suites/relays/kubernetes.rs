@@ -128,7 +128,8 @@ pub fn homes_stay_connected_and_unreadable_through_failures() -> Result {
     Ok(())
 }
 
-/// `b` has the region's label by mistake, so its path to `a` is plain and leads nowhere.
+/// `b` has the region's label by mistake, so its path to `a` is plain and leads nowhere. Finally,
+/// the relay's firewall stops the pair.
 pub fn pair_without_a_plain_path_starts_to_encrypt_through_the_relay() -> Result {
     const REGION: &str = "topology.kubernetes.io/region";
     let cluster = Cluster::new()?;
@@ -154,7 +155,7 @@ pub fn pair_without_a_plain_path_starts_to_encrypt_through_the_relay() -> Result
     for member in &mut members {
         member.start()?;
     }
-    let [_, a, b] = &members;
+    let [server, a, b] = &members;
     for (own, peer) in [(a, "b"), (b, "a")] {
         own.wait_for("the plain path's failure", |status| {
             status["peers"][peer]["state"] == "unreachable"
@@ -163,7 +164,17 @@ pub fn pair_without_a_plain_path_starts_to_encrypt_through_the_relay() -> Result
     let hidden = labelled("b", "192.168.1.22", 22, json!({}));
     cluster.api.update_nodes(vec![hidden]);
     wait_for_route(a, b, &["server"])?;
-    expect_connectivity(&[a, b])
+    expect_connectivity(&[server, a, b])?;
+
+    let firewall = "nft 'table inet lab {
+        chain in { type filter hook input priority 0; ip6 saddr fd68::/16 drop; }
+        chain through { type filter hook forward priority 0; ip6 daddr fd68::/16 drop; }
+    }'";
+    sh(server.node.space(), firewall)?;
+    for opening in ["UDP port 7947 from", "forwarding from and to"] {
+        expect_output(server, "doctor", &format!("{opening} fd68:6564::/32"))?;
+    }
+    Ok(())
 }
 
 pub fn workers_in_one_lan_are_upgraded_and_return_without_loss() -> Result {

@@ -7,16 +7,18 @@ use std::net::IpAddr;
 use std::{fmt, iter};
 
 use base::IpFamily;
-use foreign_rules::{FilterHook, FirstPacket};
+use feature_types::members::TRANSIT_PREFIX;
+use foreign_rules::{FilterHook, FirstPacket, UDP};
 use ipnetwork::IpNetwork;
 use itertools::Itertools;
 use netlink::{Handle, nft};
 use node_api::config::Config;
+use node_api::names::TUNNEL;
 use node_api::status::{Peer, PeerPath, Status};
 use node_api::tunnels::EncryptionMode;
 use overlay_daemon::inspect::{self, Uplink};
 
-use super::{Opening, expected_openings, firewalld, vpn};
+use super::{Opening, expected_openings, firewalld, is_relay, vpn};
 use crate::packet_filter::{self, Filter, ForeignChain, Program, first_pod};
 
 /// A firewall chain on this host that refuses cluster traffic.
@@ -68,7 +70,15 @@ fn find(
         }
         Err(_) => Vec::new(),
     };
-    let from_peers = packet_filter::packets_from_peers(&mut route, config, status);
+    let mut from_peers = packet_filter::packets_from_peers(&mut route, config, status);
+    from_peers.extend(is_relay(status).then(|| FirstPacket {
+        source: TRANSIT_PREFIX.broadcast(),
+        destination: first_pod(TRANSIT_PREFIX),
+        input: Some(TUNNEL.to_owned()),
+        output: Some(TUNNEL.to_owned()),
+        protocol: UDP,
+        port: None,
+    }));
     // A port with a source range is tested with a pod on the bridge, and any other port with a peer
     // on the uplink.
     for opening in expected_openings(config, EncryptionMode::stored(config), status) {

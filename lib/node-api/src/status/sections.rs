@@ -45,6 +45,9 @@ pub struct TrustState {
     /// Whether this is a Kubernetes Node that is taken to be behind NAT; omitted otherwise.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_hidden: bool,
+    /// Whether a hidden peer may need this node as its relay; omitted otherwise.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_relay: bool,
 }
 
 /// The state of the fast path.
